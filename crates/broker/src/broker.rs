@@ -3,11 +3,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `services` | the parts that fronts use directly |
-//! | `metadata`, `consuming`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
+//! | `metadata`, `consuming`, `deploying`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
 //! | `tasks` | the background tasks |
 
 mod adoption;
 mod consuming;
+mod deploying;
 mod messages;
 mod metadata;
 mod reshaping;
@@ -26,6 +27,7 @@ use raftmq_world::Threads;
 use tokio::sync::watch;
 
 use crate::clients::{ClientRegistry, Connection};
+use crate::consume::deploy::Gate;
 use crate::consume::lite::LiteService;
 use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::PendingOffsets;
@@ -36,7 +38,7 @@ use crate::consume::resets::OffsetResetter;
 use crate::env::BrokerEnv;
 use crate::limits::{COPY_ROOM_BYTES, Limits, SUBMIT_BATCH_BYTES};
 use crate::metadata::dynamic_config::{DynamicConfig, DynamicConfigStore};
-use crate::metadata::{ConsumerGroupRegistry, Deletions, SystemTopics, TopicRegistry};
+use crate::metadata::{ConsumerGroupRegistry, Deletions, LaneChecks, SystemTopics, TopicRegistry};
 use crate::observe::consume_progress::ConsumeProgress;
 use crate::observe::table_usage::TableUsageMonitor;
 use crate::observe::traffic::Traffic;
@@ -84,6 +86,8 @@ pub struct Broker<C: Connection> {
     dynamic_config: Arc<DynamicConfigStore>,
     send_encoder: Arc<SendEncoder>,
     submit_bytes: usize,
+    gate: Arc<Gate>,
+    memory_bytes: u64,
     pull_service: Arc<PullService>,
     pop_service: Arc<PopService>,
     lite: Arc<LiteService>,
@@ -142,10 +146,11 @@ impl<C: Connection> Broker<C> {
         let levels = delay_levels.count();
         let clients = Arc::new(ClientRegistry::new(&limits));
         let traffic = Arc::new(Traffic::new(env.clock.clone(), &histogram_topics));
+        let gate = Arc::new(Gate::new(replica.clone(), clients.clone()));
         let pull_service = Arc::new(PullService::new(
             replica.clone(),
             offsets.clone(),
-            clients.clone(),
+            gate.clone(),
             dynamic_config.clone(),
             traffic.clone(),
             &limits,
@@ -180,8 +185,18 @@ impl<C: Connection> Broker<C> {
         let consume_progress =
             ConsumeProgress::new(replica.clone(), queues.clone(), offsets.clone(), clients.clone());
         let topics = Arc::new(TopicRegistry::new(replica.clone(), dynamic_config.clone(), &limits));
-        let consumer_groups =
-            Arc::new(ConsumerGroupRegistry::new(replica.clone(), dynamic_config.clone(), topics.clone()));
+        let lanes = LaneChecks {
+            replica: replica.clone(),
+            subscriptions: clients.clone(),
+            offsets: offsets.clone(),
+            locks: locks.clone(),
+        };
+        let consumer_groups = Arc::new(ConsumerGroupRegistry::new(
+            replica.clone(),
+            dynamic_config.clone(),
+            topics.clone(),
+            lanes,
+        ));
         let send_encoder = Arc::new(SendEncoder::new(replica.clone(), locks.clone(), send_settings, &views));
         let retries = Arc::new(Retries::new(
             replica.clone(),
@@ -199,6 +214,7 @@ impl<C: Connection> Broker<C> {
             offsets: offsets.clone(),
             locks: locks.clone(),
             traffic: traffic.clone(),
+            gate: gate.clone(),
         };
         let pop_service = Arc::new(PopService::new(pop_dependencies, &limits, entry_bytes, env));
         let lite = Arc::new(LiteService::new(
@@ -277,6 +293,8 @@ impl<C: Connection> Broker<C> {
             timers,
             waiting_room,
             replica,
+            gate,
+            memory_bytes: env.memory_bytes,
             pull_service,
             pop_service,
             lite,

@@ -16,4 +16,6 @@ pub struct BrokerEnv {
     /// A random number. It is part of the unique keys that the broker generates, and is the starting point of the round robin for
     /// sends that specify no queue.
     pub salt: u32,
+    /// The size of the machine's memory, which decides where a new consumer group starts.
+    pub memory_bytes: u64,
 }

@@ -96,3 +96,19 @@ pub(crate) fn record_with_flags(sys_flag: i32, properties: &str) -> Vec<u8> {
     parts.encode_into(&mut record).unwrap();
     record
 }
+
+pub(crate) enum NoConnection {}
+
+impl crate::clients::Connection for NoConnection {
+    fn id(&self) -> u64 {
+        match *self {}
+    }
+
+    fn address(&self) -> std::net::SocketAddr {
+        match *self {}
+    }
+
+    fn is_closed(&self) -> bool {
+        match *self {}
+    }
+}

@@ -117,6 +117,9 @@ pub fn start(
     tasks.background.push(spawn(&context, |context| async move {
         context.rebalance_notifier.run_notifications(&context.state.groups, context.broker.clients()).await;
     }));
+    tasks.background.push(spawn(&context, |context| async move {
+        context.rebalance_notifier.follow_drains(&context.state.deployments).await;
+    }));
     tasks.background.push(spawn(&context, |context| {
         run_periodically(context, limits::EXPIRY_SCAN_INTERVAL, |context| {
             context.expire_clients();

@@ -9,6 +9,7 @@ use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 use raftmq_broker::observe::lag::{TopicLag, consumer_lags};
 use raftmq_broker::observe::traffic::TopicTraffic;
 use raftmq_broker::retain::retention::{UnconsumedLoss, is_routine_hold};
+use raftmq_broker::state::SubscriptionGroup;
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_world::{HistogramCounts, InodeUsage};
@@ -56,6 +57,8 @@ pub struct BrokerMetrics {
     pub inodes: Option<InodeUsage>,
     /// Leader only.
     pub lags: Vec<TopicLag>,
+    /// The consumer groups that are lanes, are paused or have a rate limit.
+    pub controlled_groups: Vec<Arc<SubscriptionGroup>>,
     /// Leader only.
     pub producers: Vec<ConnectionCount>,
     /// Leader only.
@@ -124,6 +127,7 @@ impl BrokerMetrics {
             stall_times: broker.replica().tasks().stall_times(),
             inodes: context.process.world.disk.inodes(&broker.replica().group().config().dir),
             lags: Vec::new(),
+            controlled_groups: Vec::new(),
             producers: Vec::new(),
             consumers: Vec::new(),
             half_messages: Vec::new(),
@@ -143,6 +147,9 @@ impl BrokerMetrics {
         let waiting =
             |level| stored(SCHEDULE_TOPIC, level - 1).saturating_sub(delay.next_offset_of_level(level));
         self.lags = consumer_lags(&context.replica);
+        self.controlled_groups = context.state.groups.all();
+        self.controlled_groups
+            .retain(|group| group.lane().is_some() || group.is_paused() || group.rate_limit().is_some());
         self.half_messages = broker.transactions().pending_by_group();
         self.delayed_messages = (1..=context.config.delay_levels.count()).map(waiting).collect();
         self.unscanned_timers = Some(stored(TIMER_TOPIC, 0).saturating_sub(delay.timer_progress().scanned));

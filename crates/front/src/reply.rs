@@ -291,6 +291,7 @@ fn code_of_broken_rule(error: &MetadataError) -> i32 {
         | MetadataError::Negative { .. }
         | MetadataError::TooManyRetryQueues { .. }
         | MetadataError::PriorityFactor(_)
+        | MetadataError::DrainedId(_)
         | MetadataError::Attribute(AttributeError::Unsupported { .. }) => response::INVALID_PARAMETER,
         MetadataError::Attribute(_) => response::SYSTEM_ERROR,
     }

@@ -271,15 +271,19 @@ impl AppliedState {
                 Some(change) => {
                     // The queues of deleted topics are hidden first, so that consumers of a new topic with the same name never
                     // see old messages.
-                    if let Some(slice) = entry.log_slice() {
-                        self.store.hide_dropped_topics(change, slice.physical_offset());
+                    let position = entry.log_slice().map(|slice| slice.physical_offset());
+                    if let Some(position) = position {
+                        self.store.hide_dropped_topics(change, position);
                     }
-                    self.apply_change(change, frame.kind == FrameKind::Messages).map_err(|e| match e {
-                        StoreError::Illegal(what) => {
-                            StoreError::Illegal(format!("the change in entry {}: {what}", entry.log_id))
-                        }
-                        other => other,
-                    })?
+                    let is_with_messages = frame.kind == FrameKind::Messages;
+                    self.apply_change(change, is_with_messages, position.unwrap_or(0)).map_err(
+                        |e| match e {
+                            StoreError::Illegal(what) => {
+                                StoreError::Illegal(format!("the change in entry {}: {what}", entry.log_id))
+                            }
+                            other => other,
+                        },
+                    )?
                 }
                 None => Outcomes::default(),
             },
@@ -298,8 +302,13 @@ impl AppliedState {
     }
 
     /// Applies an encoded change to the tables. `is_with_messages` is true if its log entry also holds messages.
-    fn apply_change(&self, change: &[u8], is_with_messages: bool) -> Result<Outcomes, StoreError> {
-        let outcomes = self.tables.apply(change, is_with_messages)?;
+    fn apply_change(
+        &self,
+        change: &[u8],
+        is_with_messages: bool,
+        physical_offset: u64,
+    ) -> Result<Outcomes, StoreError> {
+        let outcomes = self.tables.apply_at(change, is_with_messages, physical_offset)?;
         if Mutation::ApplyTwice.is_on()
             && let Some(previous_change) = self.previous_change.lock().replace(change.to_vec())
         {

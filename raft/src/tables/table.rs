@@ -80,6 +80,15 @@ pub trait Table: Send + Sync + 'static {
     /// [`StoreError::Divergence`]: the command contradicts the table, which stays as it was.
     fn apply(&self, command: Self::Command) -> Result<Self::Outcome, StoreError>;
 
+    /// Like [`Self::apply`], for a table that has to know where the command is in the log. All messages after
+    /// `physical_offset` become visible after this call.
+    ///
+    /// # Errors
+    /// See [`Self::apply`].
+    fn apply_at(&self, command: Self::Command, _physical_offset: u64) -> Result<Self::Outcome, StoreError> {
+        self.apply(command)
+    }
+
     /// Returns true if checkpoints contain this table. That is false for a table without data of its own. A table that
     /// earlier releases do not know returns true only after its first change, so that these releases can still read the
     /// checkpoints.
@@ -312,8 +321,11 @@ pub struct TableImage {
 struct PreparedCommand<'a> {
     table: &'static str,
     is_with_messages: bool,
-    apply: Box<dyn FnOnce() -> Result<Box<dyn AnyOutcome>, StoreError> + 'a>,
+    apply: ApplyAt<'a>,
 }
+
+/// Applies a command whose entry has this physical offset.
+type ApplyAt<'a> = Box<dyn FnOnce(u64) -> Result<Box<dyn AnyOutcome>, StoreError> + 'a>;
 
 /// A closure that owns the captured content of a table and converts it to an image.
 type CapturedTable = Box<dyn FnOnce() -> Result<TableImage, StoreError> + Send + Sync>;
@@ -345,8 +357,9 @@ impl<T: Table> AnyTable for T {
         Ok(PreparedCommand {
             table: T::NAME,
             is_with_messages: T::is_with_messages(&command),
-            apply: Box::new(move || {
-                self.apply(command).map(|outcome| Box::new(outcome) as Box<dyn AnyOutcome>)
+            apply: Box::new(move |physical_offset| {
+                self.apply_at(command, physical_offset)
+                    .map(|outcome| Box::new(outcome) as Box<dyn AnyOutcome>)
             }),
         })
     }
@@ -417,6 +430,19 @@ impl Tables {
     /// # Errors
     /// The change cannot be read, or contradicts a table.
     pub fn apply(&self, change: &[u8], is_with_messages: bool) -> Result<Outcomes, StoreError> {
+        self.apply_at(change, is_with_messages, 0)
+    }
+
+    /// Like [`Self::apply`], for the change of the entry at `physical_offset`.
+    ///
+    /// # Errors
+    /// See [`Self::apply`].
+    pub fn apply_at(
+        &self,
+        change: &[u8],
+        is_with_messages: bool,
+        physical_offset: u64,
+    ) -> Result<Outcomes, StoreError> {
         let prepared = self.prepare_commands(change).map_err(|e| StoreError::Illegal(e.to_string()))?;
         if let Some(alone) = prepared.iter().find(|command| command.is_with_messages && !is_with_messages) {
             return Err(StoreError::Divergence(format!(
@@ -424,7 +450,11 @@ impl Tables {
                 alone.table
             )));
         }
-        prepared.into_iter().map(|command| (command.apply)()).collect::<Result<_, _>>().map(Outcomes)
+        prepared
+            .into_iter()
+            .map(|command| (command.apply)(physical_offset))
+            .collect::<Result<_, _>>()
+            .map(Outcomes)
     }
 
     /// Returns one text for each command of a change, which says what it is or why it cannot be read.

@@ -54,9 +54,9 @@ fn print_overview(overview: &Overview) -> anyhow::Result<()> {
 fn print_group(group: &Group) -> anyhow::Result<()> {
     print_facts(group)?;
     print_findings(&group.findings)?;
-    let parties = group.conflicts.iter().map(|party| vec![Cell::Text(party.join(", "))]);
-    print_section(&Table { columns: vec!["Consumers that subscribe alike"], rows: parties.collect() })?;
     let tables = [
+        group.lane_table(),
+        Table::of(&group.drains),
         Table::of(&group.clients).without(&["Client group"]),
         Table::of(&group.subscriptions),
         Table::of(&group.queues),

@@ -53,12 +53,12 @@ impl<T: Args + Operation> Flags<T> {
 pub(crate) enum Noun {
     /// List, show, create, change, resize, spread or delete topics
     Topic(With<TopicVerb>),
-    /// List, show, create, change or delete consumer groups; find out why one lags
+    /// List, show, create, change or delete consumer groups and their lanes; find out why one lags
     Group(With<GroupVerb>),
     /// Send, receive, list, search for or show messages
     #[command(subcommand)]
     Message(MessageVerb),
-    /// Show, reset or copy the offsets of a consumer group
+    /// Show, reset, copy or delete the offsets of a consumer group
     Offset(With<OffsetVerb>),
     /// List, resend or delete the dead letters of a consumer group
     Dlq(With<DeadLetterVerb>),
@@ -127,6 +127,7 @@ pub(crate) enum GroupVerb {
     Acknowledge(LeaseArgs),
     Create(CreateGroup),
     Change(ChangeGroup),
+    DiscardDeferred(DiscardDeferred),
     Delete(DeleteGroup),
 }
 
@@ -214,6 +215,7 @@ pub(crate) enum OffsetVerb {
         queue: QueueArg,
     },
     Copy(CopyOffsets),
+    Delete(DeleteOffsets),
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -403,6 +405,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 GroupVerb::Acknowledge(lease) => lease.request(LeaseEnd::Acknowledge)?,
                 GroupVerb::Create(new) => new.into(),
                 GroupVerb::Change(change) => change.into(),
+                GroupVerb::DiscardDeferred(old) => old.into(),
                 GroupVerb::Delete(old) => old.into(),
             },
         ),
@@ -413,6 +416,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 (common, reset.into())
             }
             OffsetVerb::Copy(copy) => (common, copy.into()),
+            OffsetVerb::Delete(old) => (common, old.into()),
         },
         Noun::Dlq(With { verb, common }) => match verb {
             DeadLetterVerb::List(list) => (common, list.into()),

@@ -71,6 +71,17 @@ pub(super) static FAMILIES: &[Family] = &[
         |m, out| write_lags(m, out, |lag| lag.age_ms)),
     member(("rocketmq_consumer_inflight_messages", Gauge, CONSUMER_LABELS), "Popped messages that are not acknowledged, if there are any. Leader only",
         |m, out| write_lags(m, out, |lag| Some(lag.in_flight).filter(|count| *count > 0))),
+    member(("raftmq_consumer_deferred_messages", Gauge, CONSUMER_LABELS), "Messages of the lag that wait for a consumer whose subscription matches them, if there are any. Leader only",
+        |m, out| write_lags(m, out, |lag| Some(lag.deferred).filter(|count| *count > 0))),
+    member(("raftmq_consumer_lane_active", Gauge, &["consumer_group", "base_group"]), "1 for a lane that gets messages, and 0 for a lane that has ended. Leader only",
+        |m, out| m.broker.controlled_groups.iter().try_for_each(|group| {
+            group.lane().map_or(Ok(()), |lane| out.number(&[&group.name, lane.base], (!lane.has_ended).into()))
+        })),
+    member(("raftmq_consumer_rate_limit", Gauge, &["consumer_group"]), "Messages a second that a consumer group may get in the whole cluster, if it has a limit, and 0 while it is paused. Leader only",
+        |m, out| m.broker.controlled_groups.iter().try_for_each(|group| {
+            let limit = if group.is_paused() { Some(0) } else { group.rate_limit() };
+            limit.map_or(Ok(()), |limit| out.number(&[&group.name], limit))
+        })),
     member(("rocketmq_send_to_dlq_messages", Counter, &["consumer_group", "is_system"]), "Dead letters that were stored while this member led",
         write_dead_letters),
     member(("rocketmq_half_messages", Gauge, &["producer_group"]), "Transactions that are not decided. Leader only",

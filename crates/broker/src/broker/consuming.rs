@@ -32,7 +32,7 @@ impl<C: Connection> Broker<C> {
         expression: &str,
         expression_type: Option<&str>,
     ) -> Result<Filter, FilterError> {
-        self.pull_service.filters().parse(expression, expression_type)
+        self.gate.filters.parse(expression, expression_type)
     }
 
     /// Commits the offset that a consumer asks for, in either protocol.
@@ -43,6 +43,12 @@ impl<C: Connection> Broker<C> {
         queue_id: u32,
         offset: u64,
     ) -> Result<CommitOutcome, Error> {
+        // The leader consumes what an ended lane has left, and would hand messages back again after a step backwards.
+        if self.replica.state().groups.get(group).is_some_and(|group| group.is_ended_lane())
+            && self.offsets.get(group, topic, queue_id).is_none_or(|committed| offset < committed)
+        {
+            return Ok(CommitOutcome::Ignored);
+        }
         let offset = GroupPlace { replica: &self.replica, group, topic, queue_id }.offset_to_commit(offset);
         self.offsets.commit_offset(group, topic, queue_id, offset)
     }

@@ -8,6 +8,7 @@ use raftmq_raft::Role;
 
 use super::Broker;
 use crate::clients::Connection;
+use crate::consume::deploy::{Steward, StewardParts};
 use crate::consume::lite::LiteCleaner;
 use crate::consume::pop::PopTask;
 use crate::consume::start_marks::MarkWriter;
@@ -45,6 +46,7 @@ impl<C: Connection> Broker<C> {
             }),
             broker_task(broker(), |broker| Box::pin(broker.clean_lite_topics())),
             broker_task(broker(), |broker| Box::pin(broker.write_start_marks())),
+            broker_task(broker(), |broker| Box::pin(broker.look_after_deployments())),
             broker_task(broker(), |broker| Box::pin(run_while_leading(&broker.replica, &broker.table_usage))),
             broker_task(broker(), |broker| Box::pin(broker.watch_tasks())),
         ]
@@ -71,6 +73,21 @@ impl<C: Connection> Broker<C> {
         let members_of = &|group: &str| self.clients.consumer_ids(group);
         let cleaner = LiteCleaner { service: &self.lite, retention: &self.retention, members_of };
         run_while_leading(&self.replica, &cleaner).await;
+    }
+
+    async fn look_after_deployments(&self) {
+        let steward = Steward(StewardParts {
+            replica: &self.replica,
+            clients: &self.clients,
+            groups: &self.consumer_groups,
+            offsets: &self.offsets,
+            queues: &self.queues,
+            retries: &self.retries,
+            pops: &self.pop_service,
+            traffic: &self.traffic,
+            memory_bytes: self.memory_bytes,
+        });
+        run_while_leading(&self.replica, &steward).await;
     }
 
     async fn write_start_marks(&self) {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::data::{Client, Connection};
+use super::subscriptions::MemberSubscriptions;
 
 /// A connection id holds its origin (the broker that accepted the connection) in the bits from this position up.
 const CONNECTION_ORIGIN_SHIFT: u32 = 40;
@@ -31,15 +32,15 @@ pub fn remote_connection_id(link: u64, connection: u64) -> u64 {
 pub(super) struct Member<C: Connection> {
     pub(super) client: Client<C>,
     pub(super) last_heartbeat_ms: u64,
-    /// A hash of the subscriptions; `None` for a producer, and for a consumer whose heartbeats had no subscriptions yet.
-    pub(super) fingerprint: Option<u64>,
+    /// `None` for a producer, and for a consumer whose heartbeats had no subscriptions yet.
+    pub(super) subscriptions: Option<MemberSubscriptions>,
     /// True if this connection counts as a member; see the module documentation.
     is_present: bool,
 }
 
 impl<C: Connection> Member<C> {
     pub(super) fn new(client: Client<C>, last_heartbeat_ms: u64) -> Self {
-        Self { client, last_heartbeat_ms, fingerprint: None, is_present: false }
+        Self { client, last_heartbeat_ms, subscriptions: None, is_present: false }
     }
 
     /// Returns true if the link to the broker that accepted this connection has ended.
@@ -111,6 +112,11 @@ impl<C: Connection> Members<C> {
     /// Returns the client ids of all members, each once.
     pub(super) fn client_ids(&self) -> impl Iterator<Item = &Arc<str>> {
         self.by_id.keys()
+    }
+
+    /// Returns all connections of a client id.
+    pub(super) fn with_client_id(&self, id: &str) -> impl Iterator<Item = &Member<C>> {
+        self.by_id.get(id).into_iter().flatten().map(|connection| &self.by_connection[connection])
     }
 
     /// Returns the newest open connection of a client id. Connections to this broker take precedence over those to others.

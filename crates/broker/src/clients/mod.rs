@@ -12,23 +12,29 @@
 //! | `queries` | queries about the registered clients and their subscriptions |
 //! | `tables` | the registry's maps by group and by connection, which are kept consistent |
 //! | `group` | one consumer group with its subscriptions |
+//! | `subscriptions` | the topics and filters of a consumer |
+//! | `audience` | what a read needs to know about the consumers of its group |
 //! | `members` | the members of one group |
 //! | `data` | the information that clients send in heartbeats |
 
+mod address_counts;
+mod audience;
 mod data;
 mod group;
 mod members;
 mod queries;
 mod registry;
+mod subscriptions;
 mod tables;
 #[cfg(test)]
 mod tests;
 
+pub use audience::{Audience, SubscriptionLookup};
 pub use data::{
     Client, Connection, ConsumeFromWhere, ConsumeSettings, ConsumeType, ConsumerData, MessageModel,
     Subscription,
 };
-pub use group::TopicFilter;
 pub use members::{accepting_broker, remote_connection_id};
 pub use queries::{ClientRegistration, ConsumerGroupInfo};
 pub use registry::{ClientRegistry, HeartbeatEffect};
+pub use subscriptions::{CompiledSubscription, MemberSubscriptions, Subscriptions};

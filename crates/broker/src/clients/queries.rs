@@ -1,13 +1,12 @@
 //! Queries about registered clients, their groups and their subscriptions.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftmq_world::hash::HashMap;
-
 use super::data::{Client, Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
-use super::group::TopicFilter;
 use super::members::{Member, Members, accepting_broker};
 use super::registry::ClientRegistry;
+use super::subscriptions::Subscriptions;
 use super::tables::Membership;
 
 /// The groups that a client has registered for over one connection.
@@ -26,7 +25,7 @@ pub struct ConsumerGroupInfo<C> {
     /// The members of the group, sorted by the broker that accepted their connection, then by age.
     pub clients: Vec<Client<C>>,
     pub consume_settings: ConsumeSettings,
-    /// The subscriptions of the group, sorted by topic.
+    /// The newest subscription to each topic, sorted by topic.
     pub subscriptions: Vec<Subscription>,
 }
 
@@ -42,21 +41,34 @@ impl<C: Connection> ClientRegistry<C> {
     /// If the members of a consumer group have inconsistent subscriptions, returns their client ids, grouped into one list per
     /// distinct set of subscriptions. Otherwise the result is empty. An id can be in several lists if several processes use it.
     pub fn subscription_conflicts(&self, group: &str) -> Vec<Vec<String>> {
+        let parties: Vec<_> = self.parties(group).into_iter().map(|(_, ids)| ids).collect();
+        if parties.len() > 1 { parties } else { Vec::new() }
+    }
+
+    /// Returns the subscriptions of each party of a consumer group, with the sorted client ids of that party.
+    pub fn parties(&self, group: &str) -> Vec<(Arc<Subscriptions>, Vec<String>)> {
         let tables = self.tables.lock();
-        let conflicting = tables.consumers.get(group).filter(|group| group.fingerprints.len() > 1);
-        let mut parties: HashMap<u64, Vec<String>> = HashMap::default();
-        for member in conflicting.into_iter().flat_map(|group| group.members.distinct_members()) {
-            if let Some(fingerprint) = member.fingerprint {
-                parties.entry(fingerprint).or_default().push(member.client.id.to_string());
+        let mut parties = BTreeMap::new();
+        for member in
+            tables.consumers.get(group).into_iter().flat_map(|group| group.members.distinct_members())
+        {
+            if let Some(own) = &member.subscriptions {
+                let (_, ids) =
+                    parties.entry(own.shared.fingerprint).or_insert((own.shared.clone(), BTreeSet::new()));
+                ids.insert(member.client.id.to_string());
             }
         }
-        let mut parties: Vec<_> = parties.into_values().collect();
-        for party in &mut parties {
-            party.sort_unstable();
-            party.dedup();
-        }
-        parties.sort_unstable();
+        let mut parties: Vec<_> =
+            parties.into_values().map(|(party, ids)| (party, Vec::from_iter(ids))).collect();
+        parties.sort_by(|(_, one), (_, other)| one.cmp(other));
         parties
+    }
+
+    /// Returns the sorted names of the consumer groups whose consumers subscribe differently.
+    pub(crate) fn disagreeing_groups(&self) -> BTreeSet<String> {
+        let tables = self.tables.lock();
+        let disagreeing = tables.consumers.iter().filter(|(_, group)| group.running.len() > 1);
+        disagreeing.map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns the client id of each member of a consumer group.
@@ -84,14 +96,6 @@ impl<C: Connection> ClientRegistry<C> {
         Some((known.members.get(connection)?.client.clone(), data))
     }
 
-    /// Returns the client id of the member that uses `connection`, if its consumer group is broadcasting.
-    pub(crate) fn broadcaster_id(&self, group: &str, connection: u64) -> Option<String> {
-        let tables = self.tables.lock();
-        let known = tables.consumers.get(group)?;
-        let is_broadcasting = known.consume_settings.model == MessageModel::Broadcasting;
-        known.members.get(connection).filter(|_| is_broadcasting).map(|member| member.client.id.to_string())
-    }
-
     /// Returns the members of a broadcasting consumer group, including all those that share a client id.
     pub(crate) fn broadcasters(&self, group: &str) -> Vec<Client<C>> {
         let tables = self.tables.lock();
@@ -114,7 +118,7 @@ impl<C: Connection> ClientRegistry<C> {
                 Some(consumers) => registration.consumers.push(ConsumerData {
                     group: group.clone(),
                     consume_settings: consumers.consume_settings,
-                    subscriptions: consumers.subscriptions.values().map(|known| known.data.clone()).collect(),
+                    subscriptions: member.subscriptions.iter().flat_map(|own| own.declared()).collect(),
                 }),
             }
         }
@@ -129,8 +133,7 @@ impl<C: Connection> ClientRegistry<C> {
 
     /// Returns the version of a consumer group's subscription to a topic.
     pub fn subscription_version(&self, group: &str, topic: &str) -> Option<i64> {
-        let tables = self.tables.lock();
-        tables.consumers.get(group)?.subscriptions.get(topic).map(|known| known.data.version)
+        Some(self.subscription(group, topic)?.version)
     }
 
     /// Returns true if a member of the group uses the same client id over a newer connection.
@@ -152,14 +155,14 @@ impl<C: Connection> ClientRegistry<C> {
     /// Returns the consumer groups that subscribe to a topic.
     pub fn groups_subscribing(&self, topic: &str) -> Vec<String> {
         let tables = self.tables.lock();
-        let groups = tables.consumers.iter().filter(|(_, group)| group.subscriptions.contains_key(topic));
+        let groups = tables.consumers.iter().filter(|(_, group)| group.subscribes_to(topic));
         groups.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns a consumer group's subscription to a topic.
+    /// Returns the newest subscription to a topic that any member of a consumer group has.
     pub fn subscription(&self, group: &str, topic: &str) -> Option<Subscription> {
         let tables = self.tables.lock();
-        tables.consumers.get(group)?.subscriptions.get(topic).map(|known| known.data.clone())
+        tables.consumers.get(group)?.newest_subscription(topic)
     }
 
     /// Returns the number of producers in all groups.
@@ -176,17 +179,6 @@ impl<C: Connection> ClientRegistry<C> {
             members.distinct_members().map(known).collect::<Vec<_>>()
         };
         tables.producers.iter().flat_map(of_group).collect()
-    }
-
-    /// Returns a consumer group's filter for a topic; `None` if the group has no members.
-    pub fn topic_filter(&self, group: &str, topic: &str) -> Option<TopicFilter> {
-        let tables = self.tables.lock();
-        let group = tables.consumers.get(group)?;
-        let known = group.subscriptions.get(topic);
-        Some(TopicFilter {
-            is_broadcasting: group.consume_settings.model == MessageModel::Broadcasting,
-            subscription: known.map(|known| (known.data.version, known.filter.clone())),
-        })
     }
 
     /// Returns the names of all consumer groups with members.
@@ -206,7 +198,7 @@ impl<C: Connection> ClientRegistry<C> {
         tables
             .consumers
             .get(group)
-            .map(|group| group.subscriptions.keys().cloned().collect())
+            .map(|group| group.topics().into_iter().map(str::to_owned).collect())
             .unwrap_or_default()
     }
 
@@ -224,9 +216,8 @@ impl<C: Connection> ClientRegistry<C> {
     pub fn consumer_group(&self, group: &str) -> Option<ConsumerGroupInfo<C>> {
         let tables = self.tables.lock();
         let group = tables.consumers.get(group)?;
-        let subscriptions = group.subscriptions.values().map(|known| known.data.clone());
-        let mut subscriptions: Vec<_> = subscriptions.collect();
-        subscriptions.sort_by(|a, b| a.topic.cmp(&b.topic));
+        let subscriptions =
+            group.topics().into_iter().filter_map(|topic| group.newest_subscription(topic)).collect();
         Some(ConsumerGroupInfo {
             clients: clients_of(&group.members),
             consume_settings: group.consume_settings,

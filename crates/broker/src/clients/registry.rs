@@ -1,12 +1,11 @@
 //! Registers the clients that send heartbeats, subject to [`Limits`], and removes those that unregister, disconnect or time out.
 
-use std::net::IpAddr;
-
 use parking_lot::Mutex;
 
 use super::data::{Client, Connection, ConsumerData};
-use super::group::{ConsumerGroup, SubscriptionChange, subscription_fingerprint};
+use super::group::{ConsumerGroup, topics_of};
 use super::members::{Member, Members, accepting_broker};
+use super::subscriptions::MemberSubscriptions;
 use super::tables::{ClientTables, Membership};
 use crate::error::{Error, LimitReached};
 use crate::limits::{CLIENT_EXPIRY, Limits, is_within_share};
@@ -26,7 +25,7 @@ pub struct ClientRegistry<C: Connection> {
 pub struct HeartbeatEffect {
     /// True if the members have to rebalance, because the set of members or topics changed.
     pub must_notify_members: bool,
-    /// True if the group's filter for a topic changed.
+    /// True if the consumer's own subscriptions changed.
     pub is_filter_changed: bool,
 }
 
@@ -62,7 +61,7 @@ impl<C: Connection> ClientRegistry<C> {
         Ok(())
     }
 
-    /// Adds or renews a member of a consumer group. If `without_subscriptions` is set, the group's subscriptions do not
+    /// Adds or renews a member of a consumer group. If `without_subscriptions` is set, the member's subscriptions do not
     /// change.
     pub fn register_consumer(
         &self,
@@ -80,10 +79,10 @@ impl<C: Connection> ClientRegistry<C> {
         }
         let membership = Membership { is_consumer: true, group: data.group.clone() };
         self.check_membership_limits(tables, &membership, client)?;
-        let address = client.connection.address().ip();
-        let change = match without_subscriptions {
+        let connection = client.connection.id();
+        let declared = match without_subscriptions {
             true => None,
-            false => Some(self.plan_subscription_change(tables, data, address)?),
+            false => Some(self.plan_subscriptions(tables, data, client)?),
         };
         let group = tables.consumers.entry(data.group.clone()).or_default();
         let present = group.members.count_by_client_id(&client.id);
@@ -92,27 +91,17 @@ impl<C: Connection> ClientRegistry<C> {
         let is_membership_changed = is_renamed || group.members.count_by_client_id(&client.id) != present;
 
         group.consume_settings = data.consume_settings;
-        let known_fingerprint = before.as_ref().and_then(|member| member.fingerprint);
-        let fingerprint =
-            if without_subscriptions { known_fingerprint } else { Some(subscription_fingerprint(data)) };
-        group.set_subscription_fingerprint(
-            &data.group,
-            client.connection.id(),
-            known_fingerprint,
-            fingerprint,
-        );
-        let mut are_topics_changed = false;
-        let mut is_filter_changed = false;
-        if let Some(change) = change {
-            if change.memory_bytes != group.memory_bytes {
-                if let Some(holder) = group.holder.replace(address) {
-                    tables.subscription_bytes.sub(holder, group.memory_bytes);
-                }
-                tables.subscription_bytes.add(address, change.memory_bytes);
-            }
-            is_filter_changed = change.is_filter_changed;
-            are_topics_changed = group.apply_subscription_change(&data.subscriptions, change);
-        }
+        let earlier = before.as_ref().and_then(|member| member.subscriptions.as_ref());
+        let own = declared.or_else(|| earlier.cloned());
+        let is_filter_changed =
+            earlier.zip(own.as_ref()).is_some_and(|(earlier, own)| earlier.shared != own.shared);
+        let is_renewal =
+            !is_renamed && earlier.map(|earlier| &earlier.versions) == own.as_ref().map(|own| &own.versions);
+        own.into_iter().for_each(|own| group.join_party(connection, own, &mut tables.subscription_bytes));
+        before.iter().for_each(|before| group.leave_party(before, &mut tables.subscription_bytes));
+        let replaced =
+            (is_filter_changed || !is_renewal).then(|| group.update_running(&data.group)).flatten();
+        let are_topics_changed = replaced.is_some_and(|replaced| topics_of(&replaced) != group.topics());
         let mut must_notify_members = (is_membership_changed || are_topics_changed) && group.shares_queues();
         for orphan in group.members.orphans_of(client) {
             must_notify_members |= tables.remove_membership(orphan, &membership);
@@ -121,24 +110,24 @@ impl<C: Connection> ClientRegistry<C> {
         Ok(HeartbeatEffect { must_notify_members, is_filter_changed })
     }
 
-    /// Computes how a heartbeat would change its group's subscriptions, without applying the change. Fails if they would grow and
-    /// `address` would then exceed its share of `subscription_bytes_max`.
-    fn plan_subscription_change(
+    /// Returns the subscriptions that a heartbeat gives its consumer. Fails if they need more memory than before, and the
+    /// consumer's address would then exceed its share of `subscription_bytes_max`.
+    fn plan_subscriptions(
         &self,
         tables: &ClientTables<C>,
         data: &ConsumerData,
-        address: IpAddr,
-    ) -> Result<SubscriptionChange, Error> {
+        client: &Client<C>,
+    ) -> Result<MemberSubscriptions, Error> {
         let none = ConsumerGroup::default();
         let group = tables.consumers.get(&data.group).unwrap_or(&none);
-        let change = group.plan_change(&data.subscriptions);
-        let growth = change.memory_bytes.saturating_sub(group.memory_bytes);
+        let new = group.subscriptions_after(client.connection.id(), data);
+        let growth = group.growth_by(client.connection.id(), &new);
         let total = tables.subscription_bytes.total + growth;
-        let held = tables.subscription_bytes.of(address) + growth;
+        let held = tables.subscription_bytes.of(client.connection.address().ip()) + growth;
         if growth > 0 && !is_within_share(self.subscription_bytes_max, total, held) {
             return Err(LimitReached::SubscriptionBytes(self.subscription_bytes_max).into());
         }
-        Ok(change)
+        Ok(new)
     }
 
     /// Checks the limits on the number of group memberships, in total and for this connection. An existing membership can

@@ -1,10 +1,9 @@
 //! The maps of the client registry: the clients of each group, and the groups of each connection. The methods here keep the two
 //! directions consistent.
 
-use std::net::IpAddr;
-
 use raftmq_world::hash::{HashMap, HashSet};
 
+use super::address_counts::AddressCounts;
 use super::data::{Client, Connection};
 use super::group::ConsumerGroup;
 use super::members::Members;
@@ -21,32 +20,6 @@ pub(super) struct ClientTables<C: Connection> {
     pub(super) memberships: AddressCounts,
     /// The memory used by the subscriptions of all consumer groups, in bytes.
     pub(super) subscription_bytes: AddressCounts,
-}
-
-/// An amount in total, and by the address of the clients that hold it.
-#[derive(Default)]
-pub(super) struct AddressCounts {
-    pub(super) total: usize,
-    by_address: HashMap<IpAddr, usize>,
-}
-
-impl AddressCounts {
-    pub(super) fn of(&self, address: IpAddr) -> usize {
-        self.by_address.get(&address).copied().unwrap_or(0)
-    }
-
-    pub(super) fn add(&mut self, address: IpAddr, amount: usize) {
-        self.total += amount;
-        *self.by_address.entry(address).or_default() += amount;
-    }
-
-    pub(super) fn sub(&mut self, address: IpAddr, amount: usize) {
-        self.total -= amount;
-        match self.by_address.get_mut(&address) {
-            Some(held) if *held > amount => *held -= amount,
-            _ => drop(self.by_address.remove(&address)),
-        }
-    }
 }
 
 /// The membership of a connection in one group.
@@ -124,13 +97,10 @@ impl<C: Connection> ClientTables<C> {
         let Some(group) = self.consumers.get_mut(name) else { return false };
         let present = group.members.count();
         let Some(removed) = group.members.remove(connection) else { return false };
-        group.forget_subscription_fingerprint(name, removed.fingerprint);
+        group.leave_party(&removed, &mut self.subscription_bytes);
+        group.update_running(name);
         let must_notify = group.members.count() < present && group.shares_queues();
         if group.members.is_empty() {
-            group
-                .holder
-                .into_iter()
-                .for_each(|holder| self.subscription_bytes.sub(holder, group.memory_bytes));
             self.consumers.remove(name);
         }
         self.forget_membership(&removed.client, membership);

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
-use crate::consume::filter::Filter;
+use crate::consume::filter::{Filter, FilterError};
 use crate::error::LimitReached;
 use crate::limits::{CLIENT_EXPIRY, Limits};
 
@@ -63,6 +63,34 @@ fn registry() -> ClientRegistry<TestConnection> {
     ClientRegistry::new(&Limits { groups: 2, clients_per_group: 2, ..Limits::default() })
 }
 
+/// Returns the version and the filter with which the member of the consumer group "g" on a connection reads a topic.
+fn filter_of(
+    clients: &ClientRegistry<TestConnection>,
+    connection: u64,
+    topic: &str,
+) -> Option<(i64, Result<Filter, FilterError>)> {
+    let own = clients.audience("g", Some(connection))?.own?;
+    own.get(topic).map(|(version, known)| (version, known.filter.clone()))
+}
+
+#[test]
+fn each_member_keeps_its_own_subscriptions() {
+    let clients = ClientRegistry::new(&Limits::default());
+    let beat = |id: &str, connection, subs: &[(&str, i64, &str)]| {
+        clients.register_consumer(&consumer_data("g", subs), false, &client(id, connection), 0).unwrap();
+    };
+    beat("new", 2, &[("t", 9, "A||B"), ("u", 9, "*")]);
+    beat("old", 1, &[("t", 1, "A")]);
+    assert_eq!(filter_of(&clients, 1, "t"), Some((1, Filter::parse("A", None))));
+    assert_eq!(filter_of(&clients, 2, "t"), Some((9, Filter::parse("A||B", None))));
+    assert_eq!(clients.subscribed_topics("g"), ["t", "u"]);
+    assert_eq!(clients.subscriber("g", "t", 1).unwrap().get("t").unwrap().0, 1);
+    assert_eq!(Vec::from_iter(clients.disagreeing_groups()), ["g"]);
+    // The old consumer changes its subscriptions over a further connection.
+    beat("old", remote_connection_id(1, 1), &[("t", 10, "B||A"), ("u", 10, "*")]);
+    assert!(clients.disagreeing_groups().is_empty());
+}
+
 #[test]
 fn membership_changes_alone_notify_members() {
     let clients = registry();
@@ -98,7 +126,7 @@ fn broadcast_group_members_are_not_notified() {
         let effect = clients.register_consumer(&data, false, &client(id, connection), 0).unwrap();
         assert!(!effect.must_notify_members);
     }
-    assert!(clients.topic_filter("g", "t").unwrap().is_broadcasting);
+    assert!(clients.audience("g", None).unwrap().is_broadcasting());
     assert!(!clients.unregister(1, None, Some("g")));
 }
 
@@ -171,9 +199,9 @@ fn newer_subscriptions_replace_older_ones_and_missing_ones_are_removed() {
         clients.register_consumer(&consumer_data("g", subs), false, &a, 0).unwrap()
     };
     let beat = |subs: &[(&str, i64, &str)]| heartbeat(subs).must_notify_members;
-    assert_eq!(clients.topic_filter("g", "t"), None);
+    assert!(clients.audience("g", None).is_none());
     beat(&[("t", 5, "A"), ("u", 1, "*")]);
-    let known = |topic: &str| clients.topic_filter("g", topic).unwrap().subscription;
+    let known = |topic: &str| filter_of(&clients, 1, topic);
     let tag = |tag: &str| Filter::parse(tag, None);
     assert_eq!((known("t"), known("u")), (Some((5, tag("A"))), Some((1, Ok(Filter::All)))));
     assert!(!beat(&[("t", 4, "B"), ("u", 1, "*")]));
@@ -304,7 +332,7 @@ fn operation_limit_of_a_group_disables_further_expressions() {
         subscription.expression_type = "SQL92".into();
     }
     clients.register_consumer(&data, false, &client("a", 1), 0).unwrap();
-    let is_usable = |topic: &str| clients.topic_filter("g", topic).unwrap().subscription.unwrap().1.is_ok();
+    let is_usable = |topic: &str| filter_of(&clients, 1, topic).unwrap().1.is_ok();
     assert!(is_usable("t0") && is_usable("t1") && !is_usable("t9"));
 }
 

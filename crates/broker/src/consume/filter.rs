@@ -14,7 +14,7 @@ use crate::limits::{EXPRESSION_BYTES_MAX, SQL_EXPRESSION_OPERATIONS_MAX, SQL_OPE
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 
 /// The estimated CPU cost of parsing a record, not including its properties, in units of about 4 ns.
-const RECORD_PARSE_COST: usize = 64;
+pub(crate) const RECORD_PARSE_COST: usize = 64;
 /// The tag expression that matches all messages.
 pub(crate) const SUB_ALL: &str = "*";
 
@@ -192,7 +192,11 @@ impl Filter {
     /// Returns true if the filter matches a record. Adds the estimated CPU cost to `work`, in units of about 4 ns.
     pub fn matches(&self, bytes: &[u8], work: &mut usize) -> bool {
         *work += RECORD_PARSE_COST;
-        let Ok(record) = RecordView::parse(bytes) else { return false };
+        RecordView::parse(bytes).is_ok_and(|record| self.matches_record(&record, work))
+    }
+
+    /// Like [`Self::matches`], for a record that is parsed already.
+    pub(crate) fn matches_record(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
         let list = record.properties();
         match self {
             Self::All => true,
@@ -200,13 +204,15 @@ impl Filter {
                 let mut tag = [None];
                 *work += look_up_properties(list, &[TAGS], &mut tag);
                 let tag = tag[0].unwrap_or_default();
+                if filter.tags.is_empty() {
+                    return filter.codes.binary_search(&tags_code(tag)).is_ok();
+                }
                 filter.tags.binary_search_by(|known| (**known).cmp(tag)).is_ok()
             }
             Self::Sql(filter) => filter.matches(list, work),
             Self::Retries(own) => {
                 *work += list.len() / 4;
-                let is_by_code = matches!(&own.1, Self::Tags(filter) if filter.tags.is_empty());
-                addressee(&record) == Some(&own.0) && (is_by_code || own.1.matches(bytes, work))
+                addressee(record) == Some(&own.0) && own.1.matches_record(record, work)
             }
         }
     }

@@ -7,6 +7,7 @@
 //! | [`lite`] | subscriptions, offsets and expiry of lite topics |
 //! | [`filter`], [`filter_cache`] | subscription filters by tag or SQL92 expression, and a cache of them |
 //! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
+//! | [`deploy`] | subscriptions that differ, lanes, rate limits and drained consumers |
 //! | [`locks`] | queue locks of orderly consumers |
 //! | [`owed`] | the backlog and the retries of each consumer group |
 //! | [`retry_queues`] | the owners of retry queues |
@@ -14,6 +15,7 @@
 //! | `readers` | the topics that consumer groups pull and pop |
 //! | [`pullers`] | the connection that has last pulled each queue |
 
+pub mod deploy;
 pub mod filter;
 pub mod filter_cache;
 pub mod lite;

@@ -1,10 +1,13 @@
 //! Remembers on the leader which topics each group pulls and pops, so that its retries can follow it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
+
+use crate::consume::filter::Filter;
 
 /// A consumer makes its next request within this time after the last one has ended.
 const PAUSE_MAX: Duration = Duration::from_secs(6);
@@ -22,6 +25,8 @@ struct TopicReads {
     ends: [Option<Instant>; 2],
     /// True if the group was reset while it pulled, and has not pulled since.
     is_reset: bool,
+    /// The filter of the last pop.
+    pop_filter: Option<Filter>,
 }
 
 impl TopicReads {
@@ -51,15 +56,46 @@ pub(crate) struct Readers(Mutex<HashMap<String, GroupReads>>);
 impl Readers {
     /// Records a request that may wait this long for a message.
     pub(crate) fn record(&self, protocol: Protocol, group: &str, topic: &str, wait: Duration) {
+        self.record_with_filter(protocol, group, topic, wait, None);
+    }
+
+    pub(crate) fn record_pop(&self, group: &str, topic: &str, wait: Duration, filter: &Filter) {
+        self.record_with_filter(Protocol::Pop, group, topic, wait, Some(filter));
+    }
+
+    fn record_with_filter(
+        &self,
+        protocol: Protocol,
+        group: &str,
+        topic: &str,
+        wait: Duration,
+        filter: Option<&Filter>,
+    ) {
         let end = Some(Instant::now() + wait.min(WAIT_MAX) + PAUSE_MAX);
         let mut groups = self.0.lock();
-        let TopicReads { ends, is_reset } =
+        let TopicReads { ends, is_reset, pop_filter } =
             match groups.get_mut(group).and_then(|reads| reads.0.get_mut(topic)) {
                 Some(reads) => reads,
                 None => groups.entry(group.to_owned()).or_default().0.entry(topic.to_owned()).or_default(),
             };
         ends[protocol as usize] = end.max(ends[protocol as usize]);
         *is_reset &= matches!(protocol, Protocol::Pop);
+        if filter.is_some() && filter != pop_filter.as_ref() {
+            *pop_filter = filter.cloned();
+        }
+    }
+
+    /// Returns the topics that a group pops now, each with the filter of its last pop.
+    pub(crate) fn pop_filters(&self, group: &str) -> BTreeMap<String, Filter> {
+        let groups = self.0.lock();
+        let popped = groups.get(group).into_iter().flat_map(|reads| &reads.0);
+        let popped = popped.filter(|(_, reads)| reads.is_current(Protocol::Pop));
+        popped.filter_map(|(topic, reads)| Some((topic.clone(), reads.pop_filter.clone()?))).collect()
+    }
+
+    /// Returns true if a group reads a topic with this protocol now.
+    pub(crate) fn reads(&self, protocol: Protocol, group: &str, topic: &str) -> bool {
+        self.is(group, topic, |reads| reads.is_current(protocol))
     }
 
     pub(crate) fn record_reset(&self, group: &str, topic: &str) {

@@ -20,7 +20,10 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::queues::{QueueLookup, read_all};
 use crate::replica::Replica;
-use crate::state::{OffsetCommand, OffsetCommit, Offsets, Topic};
+use crate::state::{
+    DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, OffsetCommand, OffsetCommit, Offsets,
+    PopQueue, ResetFloors, Topic,
+};
 
 /// Tools send "now" as a time, which is at most this old when it arrives.
 const NOW_AGE_MAX_MS: i64 = 60_000;
@@ -189,6 +192,36 @@ impl OffsetResetter {
         self.reset_offsets(&leadership, destination, resets).await
     }
 
+    /// Deletes the offsets that a group has in one topic, together with its retries and deferred messages of that topic.
+    pub(crate) async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<(), Error> {
+        self.replica.require_feature_level(DEPLOYMENT_FEATURE_LEVEL, "the deletion of offsets").await?;
+        self.reset_group_offsets(group, topic, None, OffsetTarget::End, true).await?;
+        let mut leadership = Leadership::current(&self.replica)?;
+        let lock = leadership.lock_commits().await;
+        let command = OffsetCommand::ForgetTopic { group: group.to_owned(), topic: topic.name.clone() };
+        lock.write(Entry::command::<Offsets>(Purpose::FreeingSpace, &command)?).in_time().await?;
+        self.retries.forget_void_leases(&lock, group).await
+    }
+
+    /// Gives up the deferred messages of a group, or only those from one topic.
+    ///
+    /// # Errors
+    /// A deferred retry cannot be read, or the change is not stored.
+    pub async fn discard_deferred(&self, group: &str, topic: Option<&str>) -> Result<(), Error> {
+        let mut leadership = Leadership::current(&self.replica)?;
+        let lock = leadership.lock_copies().await;
+        Box::pin(self.retries.discard_deferred(&lock, group, topic)).await
+    }
+
+    /// Returns the command that removes the deferred messages which a reset skips, or which consumers read again after it.
+    fn obsolete_deferrals(&self, reset: &OffsetCommit) -> Option<DeferredCommand> {
+        let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
+        let state = self.replica.state();
+        state.deferred.get(&reset.group, &reset.topic, reset.queue_id)?;
+        let from = state.pops.cursor(&queue).unwrap_or(0).min(reset.offset);
+        Some(DeferredCommand::RemoveRange { queue, offsets: from..u64::MAX })
+    }
+
     /// Writes resets. Fails if the leadership has ended, as newer offsets may have been committed in the next term.
     async fn reset_offsets(
         &self,
@@ -197,9 +230,21 @@ impl OffsetResetter {
         resets: Vec<OffsetCommit>,
     ) -> Result<(), Error> {
         for batch in split_into_batches(resets.into_iter()) {
+            let obsolete: Vec<_> = batch.iter().filter_map(|reset| self.obsolete_deferrals(reset)).collect();
             let reset =
                 Entry::command::<Offsets>(Purpose::FreeingSpace, &OffsetCommand::Reset(batch.clone()))?;
             leadership.write(reset).in_time().await?;
+            if self.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {
+                let floors =
+                    Entry::command::<ResetFloors>(Purpose::FreeingSpace, &FloorCommand::Set(batch.clone()))?;
+                leadership.write(floors).in_time().await?;
+            }
+            for command in &obsolete {
+                leadership
+                    .write(Entry::command::<Deferred>(Purpose::FreeingSpace, command)?)
+                    .in_time()
+                    .await?;
+            }
             self.offsets.discard(&batch);
             batch.iter().for_each(|reset| self.offsets.readers.record_reset(group, &reset.topic));
             self.retries.forget_void_leases(leadership, group).await?;

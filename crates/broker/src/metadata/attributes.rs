@@ -1,7 +1,7 @@
 //! Attributes of topics and consumer groups: their names, their allowed values, and the rules for changing them.
 //!
-//! Names, values and checks are those of RocketMQ 5.5.0, except for `dedup.window.ms` and `retention.ms`,
-//! which only this broker has. A value that RocketMQ supports and this broker does not is refused, because
+//! Names, values and checks are those of RocketMQ 5.5.0, except for `dedup.window.ms`, `retention.ms` and those in
+//! `state/delivery_attributes.rs`, which only this broker has. A value that RocketMQ supports and this broker does not is refused, because
 //! storing it without an effect would mislead operators.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,8 @@ use raftmq_message::topic::{TOPIC_NAME_LEN_MAX, validate_topic};
 
 use super::error::AttributeError;
 use crate::state::{
-    DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RESERVE_TIME, RETENTION_MS, lite_attributes,
+    DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RESERVE_TIME, RETENTION_MS, delivery_attributes,
+    lite_attributes,
 };
 
 /// The values of attributes by their names.
@@ -41,6 +42,8 @@ enum AllowedValues {
     TopicName,
     /// Only the presence of the attribute counts.
     Any,
+    /// A text that other rules check.
+    Text,
 }
 
 /// The attributes that a topic can have.
@@ -89,7 +92,17 @@ pub(super) const GROUP_ATTRIBUTES: &[Attribute] = &[
     Attribute::changeable(lite_attributes::WILDCARD, AllowedValues::Any),
     // This sizes a list that can overflow in RocketMQ. Here it cannot, so every value is met.
     Attribute::number("lite.sub.client.max.event.cnt", 10, i64::MAX),
+    Attribute::fixed(delivery_attributes::LANE_BASE, AllowedValues::Text),
+    Attribute::changeable(delivery_attributes::LANE_RULE, AllowedValues::Text),
+    Attribute::number(delivery_attributes::LANE_IDLE_MS, 1000, i64::MAX),
+    Attribute::word(delivery_attributes::LANE_ENDED, &["true"]),
+    Attribute::number(delivery_attributes::RATE_LIMIT, 1, 1_000_000_000),
+    Attribute::word(delivery_attributes::PAUSED, &["true", "false"]),
+    Attribute::changeable(delivery_attributes::DRAINING, AllowedValues::Text),
 ];
+
+/// The value of an attribute that holds a text has at most this many bytes.
+const TEXT_BYTES_MAX: usize = 8192;
 
 /// The attributes that a change sets or removes. All others stay as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -116,6 +129,11 @@ impl AttributeChanges {
     /// Returns the right that these changes need if they bind a consumer group to a parent of lite topics.
     pub fn binding_need(&self) -> Option<Need<'_>> {
         lite_attributes::binding_need(&self.signed)
+    }
+
+    /// Returns the changes in RocketMQ's notation.
+    pub fn signed(&self) -> &BTreeMap<String, String> {
+        &self.signed
     }
 
     /// Returns the attributes after these changes. If `before` is `None`, the topic or consumer group is new,
@@ -158,6 +176,10 @@ impl Attribute {
         Self { name, is_changeable: true, values }
     }
 
+    const fn fixed(name: &'static str, values: AllowedValues) -> Self {
+        Self { name, is_changeable: false, values }
+    }
+
     const fn number(name: &'static str, min: i64, max: i64) -> Self {
         Self::changeable(name, AllowedValues::Number { min, max })
     }
@@ -184,7 +206,10 @@ impl Attribute {
                 validate_topic(text).map_err(|error| AttributeError::TopicName { name, error })
             }
             AllowedValues::Any if text.len() > TOPIC_NAME_LEN_MAX => Err(AttributeError::TooLong(name)),
-            AllowedValues::Any => Ok(()),
+            AllowedValues::Text if text.len() > TEXT_BYTES_MAX => {
+                Err(AttributeError::LongText { name, max: TEXT_BYTES_MAX })
+            }
+            AllowedValues::Any | AllowedValues::Text => Ok(()),
             AllowedValues::Words { supported, .. } if supported.contains(&text) => Ok(()),
             AllowedValues::Words { supported, unsupported } if unsupported.contains(&text) => {
                 Err(AttributeError::Unsupported { name, value, supported })

@@ -9,16 +9,18 @@ use raftmq_raft::Purpose;
 use super::dynamic_config::DynamicConfigStore;
 use super::entries::{add_entry, put_entry};
 use super::group_change::GroupChange;
+use super::lanes::{LaneChecks, store_lane};
 use super::names::check_group_name;
 use super::perm::READ_WRITE;
 use super::topics::TopicRegistry;
 use crate::consume::retry_queues::{is_for_pops_only, queues_for_priorities};
 use crate::error::{Error, LimitReached};
-use crate::leader::{Entry, Leadership};
+use crate::leader::{Entry, Leadership, in_time};
 use crate::replica::Replica;
+use crate::state::delivery_attributes::is_delivery_attribute;
 use crate::state::{
-    CHILDREN_FEATURE_LEVEL, Removal, Removals, SubscriptionGroup, Topic, UnusedGroupCommand, UnusedGroups,
-    is_child,
+    CHILDREN_FEATURE_LEVEL, DEPLOYMENT_FEATURE_LEVEL, Removal, Removals, SubscriptionGroup, Topic,
+    UnusedGroupCommand, UnusedGroups, is_child,
 };
 
 /// Creates and changes consumer groups and their retry topics, within the limit on their number.
@@ -26,6 +28,9 @@ pub struct ConsumerGroupRegistry {
     pub(super) replica: Arc<Replica>,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) topics: Arc<TopicRegistry>,
+    lanes: LaneChecks,
+    /// A change reads the present settings, so changes must not overlap.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl ConsumerGroupRegistry {
@@ -33,8 +38,9 @@ impl ConsumerGroupRegistry {
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
         topics: Arc<TopicRegistry>,
+        lanes: LaneChecks,
     ) -> Self {
-        Self { replica, dynamic_config, topics }
+        Self { replica, dynamic_config, topics, lanes, turn: tokio::sync::Mutex::new(()) }
     }
 
     pub(super) fn groups_max(&self) -> usize {
@@ -46,8 +52,26 @@ impl ConsumerGroupRegistry {
     /// # Errors
     /// The change breaks a rule or a limit, or this member is not the leader.
     pub async fn change_group(&self, change: &GroupChange) -> Result<(), Error> {
-        let before = self.replica.state().groups.get(&change.name);
-        let group = change.apply(before.as_deref(), self.topics.queues_per_topic_max)?;
+        let groups = &self.replica.state().groups;
+        let apply =
+            |before: Option<&SubscriptionGroup>| change.apply(before, self.topics.queues_per_topic_max);
+        let is_delivery =
+            |group: &SubscriptionGroup| group.attributes.keys().any(|name| is_delivery_attribute(name));
+        let mut _turn = None;
+        if is_delivery(&apply(groups.get(&change.name).as_deref())?) {
+            self.replica
+                .require_feature_level(DEPLOYMENT_FEATURE_LEVEL, "a lane, a rate limit or a pause")
+                .await?;
+            _turn = Some(in_time(self.turn.lock()).await?);
+        }
+        let before = groups.get(&change.name);
+        let mut group = apply(before.as_deref())?;
+        self.lanes.check(before.as_deref(), &group)?;
+        // A new lane gives up a message when its base group would.
+        if let Some(base) = group.lane().filter(|_| before.is_none()).and_then(|lane| groups.get(lane.base)) {
+            group.retry_max_times = change.retry_max_times.unwrap_or(base.retry_max_times);
+            group.retry_policy = change.retry_policy.clone().unwrap_or_else(|| base.retry_policy.clone());
+        }
         tracing::info!(group = group.name, "creating or changing a subscription group");
         self.put_group(group).await
     }
@@ -140,6 +164,12 @@ impl ConsumerGroupRegistry {
         }
         self.reset_inherited_retry_topic(&group.name).await?;
         let groups = &self.replica.state().groups;
+        if let Some(lane) = group.lane() {
+            if !groups.has(&group.name) && groups.count() >= self.groups_max() {
+                return Err(LimitReached::Groups(self.groups_max()).into());
+            }
+            return store_lane(&self.replica, &group, lane).await;
+        }
         put_entry(&self.replica, groups, group.clone(), self.groups_max(), LimitReached::Groups).await?;
         self.end_leases_in_former_parents(&group).await
     }

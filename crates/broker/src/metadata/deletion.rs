@@ -8,11 +8,12 @@ use raftmq_message::topic::is_system_topic;
 use raftmq_raft::{Change, Purpose};
 
 use super::error::MetadataError;
+use super::lanes::check_deletion;
 use super::topics::TopicRegistry;
+use crate::clients::SubscriptionLookup;
 use crate::consume::lite::remove_children;
 use crate::consume::offsets::{PendingOffsets, split_into_batches};
 use crate::consume::owed::{Retries, topics_of};
-use crate::consume::pull::SubscriptionLookup;
 use crate::consume::retry_queues::{Pair, is_retry_queue, is_retry_queue_of, is_shared};
 use crate::error::{Error, LimitReached, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
@@ -21,8 +22,9 @@ use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::{
     CLAIMS_FEATURE_LEVEL, DELETIONS_FEATURE_LEVEL, DeletionCommand, ExpiryCommand, ExpiryOffsets,
-    GroupCommand, Groups, Named, NamedCommand, Note, OffsetCommand, OffsetCommit, Offsets, RecentDeletions,
-    Removal, Removals, RequestModes, Rescues, UnusedGroupCommand, UnusedGroups, Views,
+    GroupCommand, Groups, LaneCommand, Lanes, Named, NamedCommand, Note, OffsetCommand, OffsetCommit,
+    Offsets, RecentDeletions, Removal, Removals, RequestModes, Rescues, UnusedGroupCommand, UnusedGroups,
+    Views,
 };
 
 /// Deletes a topic or a light queue with its messages and offsets. It names one that may be deleted.
@@ -127,11 +129,11 @@ impl Deletions {
         }
         let mut commits = Vec::new();
         for group in state.groups.all().iter().map(|group| &group.name) {
-            let members = self.subscriptions.topic_filter(group, topic);
-            if members.as_ref().is_some_and(|members| members.is_broadcasting) {
+            let members = self.subscriptions.audience(group, None);
+            if members.as_ref().is_some_and(|members| members.is_broadcasting()) {
                 continue;
             }
-            let is_subscribed = members.is_some_and(|members| members.subscription.is_some());
+            let is_subscribed = members.is_some_and(|members| members.subscribes_to(topic));
             let reads =
                 |queue_id: &u32| is_subscribed || self.traffic.last_pull(group, topic, *queue_id).is_some();
             let commit = |queue_id| OffsetCommit {
@@ -172,6 +174,7 @@ impl Deletions {
         let mut leadership = Leadership::current(&self.replica)?;
         let GroupDeletion { name, with_offsets } = deletion;
         let state = self.replica.state();
+        Box::pin(check_deletion(&self.retries, name)).await?;
         // A device's group consists of its offsets, which may all be pending.
         let is_device = self.replica.is_device_group(name);
         let clean_offsets = with_offsets || is_device;
@@ -229,6 +232,10 @@ impl Deletions {
             change = change
                 .with_command::<Offsets>(&OffsetCommand::ForgetGroup(name.to_owned()))?
                 .with_command::<Offsets>(&OffsetCommand::Commit(kept))?;
+        }
+        if self.replica.state().lanes.family_of(name).is_some_and(|family| family.base == name) {
+            change = change
+                .with_command::<Lanes>(&LaneCommand::Forget { base: name.to_owned(), before: u64::MAX })?;
         }
         if self.replica.state().unused_groups.has(name) {
             change =

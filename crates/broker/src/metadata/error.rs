@@ -25,6 +25,10 @@ pub enum MetadataError {
     TooManyRetryQueues { group: String, queues: u32, max: u32 },
     #[error("the priority factor is {0}: use a percentage from 0 to 100")]
     PriorityFactor(u32),
+    #[error(
+        "the id of a consumer to drain has to have from 1 to {0} bytes and no spaces: `raftmq group show` lists the ids"
+    )]
+    DrainedId(usize),
     #[error("a retry topic has no request mode of its own: {0}")]
     RequestModeOfRetries(String),
     #[error("topic[{0}] not exist")]
@@ -54,6 +58,8 @@ pub enum AttributeError {
     TopicName { name: &'static str, error: NameError },
     #[error("attribute {0}: the value is too long, use true")]
     TooLong(&'static str),
+    #[error("attribute {name}: the value has more than {max} bytes")]
+    LongText { name: &'static str, max: usize },
     #[error("attribute {name}: value {value:?} is not in set: {supported:?}")]
     NotInSet { name: &'static str, value: String, supported: &'static [&'static str] },
     #[error("attribute {name}: {value:?} is not in range: use {rule}")]

@@ -1,10 +1,17 @@
 //! [`GroupChange`]: what a request wants a consumer group to be, and the rules that it has to follow.
 
+use std::collections::BTreeMap;
+
 use super::attributes::{AttributeChanges, GROUP_ATTRIBUTES};
 use super::error::MetadataError;
 use super::names::check_group_name;
 use crate::error::Error;
+use crate::state::delivery_attributes::DRAINING;
 use crate::state::{GroupSubscription, PRIORITY_FACTOR, RetryPolicy, SubscriptionGroup};
+
+/// A consumer group remembers this many consumers that are being drained.
+const DRAINED_IDS_MAX: usize = 100;
+const DRAINED_ID_BYTES_MAX: usize = 255;
 
 /// Creates a consumer group or changes it. The fields are those of [`SubscriptionGroup`]. One that is `None`
 /// keeps its value, or gets RocketMQ's default in a new consumer group. The numbers are not checked yet.
@@ -25,6 +32,12 @@ pub struct GroupChange {
     pub attributes: AttributeChanges,
     /// Sets the attribute [`PRIORITY_FACTOR`], whatever `attributes` says about it.
     pub priority_factor: Option<u32>,
+    /// The ids of consumers that are added to the attribute [`DRAINING`].
+    pub drain: Vec<String>,
+    /// The ids of consumers that are removed from that attribute.
+    pub undrain: Vec<String>,
+    /// Attributes that are removed if they are set.
+    pub cleared: Vec<&'static str>,
     pub retry_policy: Option<RetryPolicy>,
     pub subscriptions: Option<Vec<GroupSubscription>>,
 }
@@ -64,6 +77,8 @@ impl GroupChange {
             }
             attributes.insert(PRIORITY_FACTOR.to_owned(), percent.to_string());
         }
+        attributes.retain(|name, _| !self.cleared.contains(&name.as_str()));
+        self.change_draining(&mut attributes)?;
         let old = before.cloned().unwrap_or_else(|| SubscriptionGroup::new(&self.name));
         Ok(SubscriptionGroup {
             name: old.name,
@@ -84,6 +99,25 @@ impl GroupChange {
             retry_policy: self.retry_policy.clone().unwrap_or(old.retry_policy),
             subscriptions: self.subscriptions.clone().unwrap_or(old.subscriptions),
         })
+    }
+
+    /// The oldest ids make room for new ones, because a consumer that has been restarted has another id.
+    fn change_draining(&self, attributes: &mut BTreeMap<String, String>) -> Result<(), MetadataError> {
+        let is_invalid = |id: &String| {
+            id.is_empty() || id.len() > DRAINED_ID_BYTES_MAX || id.contains(char::is_whitespace)
+        };
+        if self.drain.iter().any(is_invalid) {
+            return Err(MetadataError::DrainedId(DRAINED_ID_BYTES_MAX));
+        }
+        let before = attributes.remove(DRAINING).unwrap_or_default();
+        let is_named = |id: &str| self.drain.iter().chain(&self.undrain).any(|named| named == id);
+        let mut ids: Vec<_> = before.split_whitespace().filter(|id| !is_named(id)).collect();
+        ids.extend(self.drain.iter().map(String::as_str));
+        if !ids.is_empty() {
+            attributes
+                .insert(DRAINING.to_owned(), ids[ids.len().saturating_sub(DRAINED_IDS_MAX)..].join(" "));
+        }
+        Ok(())
     }
 
     fn unsigned<S, U: TryFrom<S>>(

@@ -50,6 +50,7 @@ impl ConsumerGroupRegistry {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
             Definition::Group(group) if state.groups.has(&group.name) => Ok(()),
+            Definition::Group(group) if group.lane().is_some() => self.put_group(group).await,
             Definition::Group(group) => {
                 add_entry(replica, &state.groups, Purpose::Ordinary, group, max, LimitReached::Groups).await
             }

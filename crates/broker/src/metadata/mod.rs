@@ -14,6 +14,7 @@
 //! | `entries` | adds entries to a table that has a limit |
 //! | `error` | the reasons why a change breaks a rule |
 //! | [`dynamic_config`], [`setting_format`] | settings that operators change at run time; their notations |
+//! | `lanes` | the rules for creating, changing and deleting lanes |
 //! | [`names`], [`perm`] | checks of group names; permissions of topics |
 //! | [`rocketmq_limits`] | RocketMQ's narrower limits, which a setting applies |
 
@@ -25,6 +26,7 @@ mod entries;
 mod error;
 mod group_change;
 mod inheritance;
+mod lanes;
 pub mod names;
 mod request_modes;
 pub mod rocketmq_limits;
@@ -41,6 +43,7 @@ pub use deletion::{GroupDeletion, TopicDeletion};
 pub use error::{AttributeError, MetadataError};
 pub use group_change::GroupChange;
 pub use inheritance::{Definition, OWN_SETTINGS};
+pub(crate) use lanes::LaneChecks;
 pub use request_modes::RequestModeChange;
 pub(crate) use system_topics::SystemTopics;
 pub use topic_change::{PermissionChange, TopicChange};

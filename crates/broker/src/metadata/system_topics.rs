@@ -149,12 +149,28 @@ mod tests {
         config.tables.topics = 1;
         let config = Arc::new(DynamicConfigStore::new(replica.state().config_overrides.clone(), config));
         let topics = Arc::new(TopicRegistry::new(replica.clone(), config.clone(), &Limits::default()));
+        let limits = Limits::default();
+        let committed = replica.state().offsets.clone();
+        let lanes = crate::metadata::lanes::LaneChecks {
+            replica: replica.clone(),
+            subscriptions: Arc::new(crate::clients::ClientRegistry::<crate::tests::NoConnection>::new(
+                &limits,
+            )),
+            offsets: Arc::new(crate::consume::offsets::PendingOffsets::new(
+                &limits,
+                replica.watch_role(),
+                committed,
+                config.clone(),
+            )),
+            locks: Arc::new(crate::consume::locks::QueueLockManager::new(replica.clone(), &limits)),
+        };
         let system_topics = SystemTopics {
             replica: replica.clone(),
             consumer_groups: Arc::new(ConsumerGroupRegistry::new(
                 replica.clone(),
                 config.clone(),
                 topics.clone(),
+                lanes,
             )),
             dynamic_config: config,
             topics,

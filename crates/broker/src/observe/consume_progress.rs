@@ -8,7 +8,7 @@ use raftmq_store::StoreError;
 use crate::clients::{ClientRegistry, Connection};
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{self, Backlog, LiteLag};
-use crate::consume::retry_queues::{Pair, is_retry_queue_of};
+use crate::consume::retry_queues::Pair;
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::Topic;
@@ -94,21 +94,6 @@ impl<C: Connection> ConsumeProgress<C> {
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }
 
-    /// Like [`Self::owed_topics`], but as RocketMQ reports them: while a consumer group has members, the topics to which they
-    /// do not subscribe are left out.
-    pub fn consumed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
-        let subscribed = BTreeSet::from_iter(self.clients.subscribed_topics(group));
-        let parent = self.parent_of(group);
-        let mut topics = self.owed_topics(group);
-        topics.retain(|topic| {
-            subscribed.is_empty()
-                || subscribed.contains(&topic.name)
-                || is_retry_queue_of(group, &topic.name)
-                || parent.as_ref() == Some(&topic.name)
-        });
-        topics
-    }
-
     /// Returns a group's unconsumed messages in a queue. May block on the disk.
     pub fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {
         Backlog::new(&self.replica, group, topic, queue_id, self.offsets.get(group, topic, queue_id))
@@ -121,7 +106,7 @@ impl<C: Connection> ConsumeProgress<C> {
         let last = committed.checked_sub(1);
         // Expired messages after the committed offset count, as in RocketMQ, unless a lease holds it back.
         let consumed = match backlog.in_flight() {
-            0 => committed + (backlog.max_offset - backlog.first).saturating_sub(backlog.lag()),
+            0 => (committed + backlog.max_offset - backlog.first).saturating_sub(backlog.lag()),
             _ => backlog.max_offset.saturating_sub(backlog.lag()),
         };
         QueueProgress {

@@ -17,10 +17,12 @@ const AGED_QUEUES_MAX: usize = 1024;
 pub struct TopicLag {
     pub group: String,
     pub topic: String,
-    /// The number of messages that are ready or in flight.
+    /// The number of messages that are ready, in flight or deferred.
     pub messages: u64,
     /// The number of these that are popped and not acknowledged.
     pub in_flight: u64,
+    /// The number of these that are deferred.
+    pub deferred: u64,
     /// The number of messages of each priority from 0 on. It is empty for a topic without priorities.
     pub by_priority: Vec<u64>,
     /// The age of the oldest of these messages in ms, and 0 if there is none. `None` if it was not looked up or cannot be read.
@@ -44,6 +46,7 @@ pub fn consumer_lags(replica: &Replica) -> Vec<TopicLag> {
             topic: topic.to_owned(),
             messages: backlogs.iter().map(Backlog::lag).sum(),
             in_flight,
+            deferred: backlogs.iter().map(Backlog::deferred).sum(),
             by_priority,
             age_ms: backlogs.is_empty().then_some(0),
         };
@@ -68,6 +71,7 @@ fn lags_in_children(replica: &Replica) -> Vec<TopicLag> {
     let named = |group: &str, topic: &str, lag: LiteLag| TopicLag {
         group: group.to_owned(),
         topic: topic.to_owned(),
+        deferred: 0,
         messages: lag.messages,
         in_flight: lag.in_flight,
         by_priority: Vec::new(),

@@ -32,6 +32,7 @@ pub(crate) enum Task {
     Pops,
     LeaseExpiry,
     Retries,
+    Deployments,
     Offsets,
     Retention,
     UnusedGroups,
@@ -54,6 +55,9 @@ impl Task {
             Self::Pops => ("pops", "pops and acknowledgements are not answered"),
             Self::LeaseExpiry => ("lease-expiry", "unacknowledged messages are not delivered again"),
             Self::Retries => ("retries", "retries do not reach their consumers"),
+            Self::Deployments => {
+                ("deployments", "deferred messages and those of ended lanes are not delivered")
+            }
             Self::Offsets => ("offsets", "consumer offsets are not stored"),
             Self::Retention => ("retention", "expired messages are not deleted"),
             Self::UnusedGroups => ("unused-groups", "unused consumer groups are not deleted"),
@@ -67,7 +71,7 @@ impl Task {
 
     fn remedy(self) -> &'static str {
         match self {
-            Self::LeaseExpiry | Self::Retries | Self::SystemTopics => {
+            Self::LeaseExpiry | Self::Retries | Self::Deployments | Self::SystemTopics => {
                 "Raise the limit, free the disk or repair the archive that is named. For another cause, move \
                  the leadership."
             }

@@ -121,6 +121,20 @@ impl QueueLookup {
         })
     }
 
+    /// Returns the offset at which a lane starts in a queue, whatever its consumers ask for. It is `None` for any other
+    /// consumer group, and for the queues that lanes do not share. May block on the disk.
+    pub fn lane_start(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        let state = self.replica.state();
+        let is_lane = state.groups.get(group).is_some_and(|group| group.lane().is_some());
+        let queue = self.reader(topic, queue_id);
+        if !is_lane || !state.topics.has(topic) || queue.kind().is_retries() {
+            return None;
+        }
+        let start = state.lanes.family_of(group).and_then(|family| family.start_of(group));
+        let stored = queue.unexpired();
+        Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
+    }
+
     /// Returns the offset at which a consumer group should start in a queue for which it has no committed offset. Returns `None`
     /// unless the group has committed an offset for another queue of the topic.
     ///

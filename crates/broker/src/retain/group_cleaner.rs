@@ -252,7 +252,11 @@ impl UnusedGroupSearch {
         let has_attributes = |topic: &String| {
             replica.state().topics.get(topic).is_some_and(|topic| !topic.attributes.is_empty())
         };
-        if *group != SubscriptionGroup::new(name) || own_topics(replica, name).iter().any(has_attributes) {
+        let has_lanes = replica.state().lanes.family_of(name).is_some();
+        if *group != SubscriptionGroup::new(name)
+            || has_lanes
+            || own_topics(replica, name).iter().any(has_attributes)
+        {
             return Some(Claim::GroupState);
         }
         queues_of(replica, name).into_iter().find_map(|(topic, queue_id)| {

@@ -94,6 +94,14 @@ impl<V: Clone> QueueMap<V> {
         });
     }
 
+    pub(crate) fn remove_topic_of_group(&mut self, group: &str, topic: &str) {
+        let Some(topics) = self.0.get_mut(group).map(Arc::make_mut) else { return };
+        topics.remove(topic);
+        if topics.is_empty() {
+            self.0.remove(group);
+        }
+    }
+
     pub(crate) fn remove_group(&mut self, group: &str) {
         self.0.remove(group);
     }

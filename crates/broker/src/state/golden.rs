@@ -331,6 +331,43 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("change confirmed", change::<Journal>(JournalCommand::Confirm(1))),
         ("change withdrawn", change::<Journal>(JournalCommand::Withdraw(2))),
         ("journal followed", change::<Journal>(JournalCommand::Follow(3))),
+        (
+            "messages deferred",
+            change::<Deferred>(DeferredCommand::Add {
+                queue: PopQueue::new("g", "t", 3),
+                offsets: vec![1, 2, 70, 300],
+            }),
+        ),
+        (
+            "deferred message delivered",
+            change::<Deferred>(DeferredCommand::Remove {
+                queue: PopQueue::new("g", "t", 3),
+                offsets: vec![2],
+            }),
+        ),
+        (
+            "deferred messages discarded",
+            change::<Deferred>(DeferredCommand::RemoveRange {
+                queue: PopQueue::new("g", "t", 3),
+                offsets: 64..128,
+            }),
+        ),
+        ("floors removed", change::<ResetFloors>(FloorCommand::Remove(sample_commits()))),
+        ("floors set", change::<ResetFloors>(FloorCommand::Set(sample_commits()))),
+        ("deployment put", change::<Deployments>(NamedCommand::Put(sample_deployment()))),
+        (
+            "lane ruled",
+            change::<Lanes>(LaneCommand::SetRule {
+                base: "g".into(),
+                lane: "l".into(),
+                rule: Some("5%".into()),
+            }),
+        ),
+        ("lanes forgotten", change::<Lanes>(LaneCommand::Forget { base: "g".into(), before: 9 })),
+        (
+            "offsets of a topic forgotten",
+            change::<Offsets>(OffsetCommand::ForgetTopic { group: "h".into(), topic: "t".into() }),
+        ),
     ]
 }
 
@@ -344,6 +381,21 @@ fn sample_reshaping() -> Reshaping {
         funnels: true,
         peers,
         readers: vec!["g".into()],
+    }
+}
+
+fn sample_deployment() -> Deployment {
+    let filter = ContestedFilter {
+        topic: "t".into(),
+        expression_type: "TAG".into(),
+        expression: "a".into(),
+        departure: Some(Departure { physical_offset: 1, time_ms: 2 }),
+    };
+    Deployment {
+        group: "g".into(),
+        disagreeing_since_ms: Some(3),
+        filters: vec![filter],
+        drained: vec!["c".into()],
     }
 }
 

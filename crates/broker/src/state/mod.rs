@@ -30,6 +30,10 @@
 //! | [`Barriers`] | 24 | the changes of topics' queues for which orderly consumers wait |
 //! | [`Handover`] | 25 | the last steps of a broker group that is being retired |
 //! | [`Journal`] | 26 | the changes that apply to the whole cluster, and how far this broker group has followed them |
+//! | [`Deferred`] | 27 | the messages that consumers have passed over although their consumer group is owed them |
+//! | [`ResetFloors`] | 28 | the offsets to which consumer groups were reset last |
+//! | [`Deployments`] | 29 | the consumer groups whose consumers disagree or are drained |
+//! | [`Lanes`] | 30 | the rules of lanes, with the positions from which they apply |
 //!
 //! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
 //!
@@ -44,15 +48,21 @@ mod by_queue;
 mod carried;
 mod child_offsets;
 mod config_overrides;
+mod deferred;
 mod delay;
+pub mod delivery_attributes;
+mod deployments;
 mod expiry_offsets;
 mod extractors;
 #[cfg(test)]
 mod golden;
+mod group_queue;
 mod groups;
 mod handover;
 mod journal;
 mod kv;
+mod lane_rule;
+mod lanes;
 mod layout;
 mod leases;
 pub mod lite_attributes;
@@ -61,6 +71,7 @@ mod locks;
 mod named;
 mod offset_commit;
 mod offset_queries;
+mod offset_set;
 mod offsets;
 pub mod perm;
 mod pops;
@@ -70,6 +81,7 @@ mod recent_deletions;
 mod removals;
 mod request_modes;
 mod rescues;
+mod reset_floors;
 mod retry_cutoffs;
 mod topics;
 mod unfinished_upgrade;
@@ -95,14 +107,21 @@ pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
 pub use child_offsets::{ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
+pub(crate) use deferred::DEPLOYMENT_FEATURE_LEVEL;
+pub use deferred::{Deferred, DeferredCommand};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
+pub use deployments::{ContestedFilter, Departure, Deployment, Deployments};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub(crate) use extractors::{child_flags, may_enter_children};
+pub use group_queue::PopQueue;
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use handover::{Handover, HandoverCommand};
 pub use journal::{Journal, JournalCommand, JournalEntry};
 pub use kv::{KvCommand, KvConfigTable};
+pub(crate) use lane_rule::LaneRule;
+pub(crate) use lanes::LANE_RULES_KEPT;
+pub use lanes::{Family, LaneCommand, Lanes};
 pub use layout::{LayoutCommand, LayoutTable, LayoutText};
 pub(crate) use leases::POP_FEATURE_LEVEL;
 pub use leases::{Lease, LeaseTerms, PUSH_LEASE_TIME, QueueLeases, attempt_number, short_id};
@@ -111,9 +130,10 @@ pub use lite_subscriptions::{LiteNames, LiteSubscriptionCommand, LiteSubscriptio
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offset_commit::OffsetCommit;
+pub use offset_set::OffsetSet;
 pub use offsets::{OffsetCommand, Offsets, OffsetsImage, PendingReset};
 pub(crate) use pops::RETRIES_FEATURE_LEVEL;
-pub use pops::{PopCommand, PopQueue, PopQueueImage, Pops, Receipt};
+pub use pops::{PopCommand, PopQueueImage, Pops, Receipt};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
 pub(crate) use recent_deletions::{DELETIONS_FEATURE_LEVEL, OffsetHolder, StartMark};
@@ -122,6 +142,7 @@ pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
 pub use rescues::Rescues;
+pub use reset_floors::{FloorCommand, ResetFloors};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
 pub(crate) use topics::DEDUP_WINDOW_MS;
 pub use topics::{
@@ -170,6 +191,10 @@ pub struct State {
     pub barriers: Arc<Barriers>,
     pub handover: Arc<Handover>,
     pub journal: Arc<Journal>,
+    pub deferred: Arc<Deferred>,
+    pub reset_floors: Arc<ResetFloors>,
+    pub deployments: Arc<Deployments>,
+    pub lanes: Arc<Lanes>,
 }
 
 impl Default for State {
@@ -190,6 +215,10 @@ impl Default for State {
                 pops.clone(),
                 archived.clone(),
             )),
+            deferred: offsets.deferred.clone(),
+            reset_floors: Arc::default(),
+            deployments: Arc::default(),
+            lanes: Arc::default(),
             archived,
             recalls,
             carried,
@@ -253,6 +282,10 @@ impl State {
             .with(self.barriers.clone())
             .with(self.handover.clone())
             .with(self.journal.clone())
+            .with(self.deferred.clone())
+            .with(self.reset_floors.clone())
+            .with(self.deployments.clone())
+            .with(self.lanes.clone())
     }
 }
 

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::applied_reset::AppliedReset;
 use super::by_queue::QueueMap;
 use super::child_offsets::{ChildOffsets, is_child};
+use super::deferred::{DEPLOYMENT_FEATURE_LEVEL, Deferred};
 use super::offset_commit::OffsetCommit;
 use super::recent_deletions::{OffsetsByGroup, RecentDeletions};
 use super::topics::Topics;
@@ -43,6 +44,8 @@ pub enum OffsetCommand {
     ClearResets(Vec<AppliedReset>),
     /// Removes all offsets of a deleted group.
     ForgetGroup(String),
+    /// Removes the offsets that one group has in one topic.
+    ForgetTopic { group: String, topic: String },
 }
 
 /// The offsets of all consumer groups.
@@ -54,6 +57,8 @@ pub struct Offsets {
     pub children: Arc<ChildOffsets>,
     /// Until an upgrade is finished, the commands and the image of this table carry the deletions.
     pub(super) deletions: Arc<RecentDeletions>,
+    /// Deferred messages are deleted together with the offsets of their topic or their group.
+    pub(super) deferred: Arc<Deferred>,
     resets: RwLock<PendingResets>,
     /// Number of pending resets. It lets readers skip the lock when there are none.
     reset_count: AtomicUsize,
@@ -81,6 +86,7 @@ impl Offsets {
     /// Creates an empty table. It keeps offsets only for light queues and the topics in `topics`.
     pub fn new(topics: Arc<Topics>) -> Self {
         Self {
+            deferred: Arc::new(Deferred::new(topics.clone())),
             topics,
             committed: RwLock::default(),
             children: Arc::default(),
@@ -229,6 +235,7 @@ impl Offsets {
     pub(super) fn forget_topic(&self, topic: &str) {
         self.committed.write().remove_topic(topic);
         self.children.forget_topic(topic);
+        self.deferred.forget_topic(topic);
         self.change_resets(|resets| resets.pending.remove_topic(topic));
     }
 
@@ -252,8 +259,12 @@ impl Table for Offsets {
     type Outcome = ();
     type Image = OffsetsImage;
 
-    fn level(_: &OffsetCommand) -> FeatureLevel {
-        FIRST_LEVEL
+    fn level(command: &OffsetCommand) -> FeatureLevel {
+        if matches!(command, OffsetCommand::ForgetTopic { .. }) {
+            DEPLOYMENT_FEATURE_LEVEL
+        } else {
+            FIRST_LEVEL
+        }
     }
 
     fn apply(&self, command: OffsetCommand) -> Result<(), StoreError> {
@@ -267,7 +278,12 @@ impl Table for Offsets {
             OffsetCommand::ForgetGroup(group) => {
                 self.committed.write().remove_group(&group);
                 self.children.forget_group(&group);
+                self.deferred.forget_group(&group);
                 self.change_resets(|resets| resets.pending.remove_group(&group));
+            }
+            OffsetCommand::ForgetTopic { group, topic } => {
+                self.committed.write().remove_topic_of_group(&group, &topic);
+                self.change_resets(|resets| resets.pending.remove_topic_of_group(&group, &topic));
             }
         }
         Ok(())

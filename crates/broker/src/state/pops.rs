@@ -17,27 +17,13 @@ use serde::{Deserialize, Serialize};
 use super::by_queue::QueueMap;
 use super::carried::Carried;
 use super::child_offsets::{CHILDREN_FEATURE_LEVEL, is_child};
+use super::group_queue::PopQueue;
 use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases};
 use super::offset_commit::OffsetCommit;
 use super::offsets::Offsets;
 
 /// The feature level of spare names for retry queues, of retry cutoffs, and of commits that end leases.
 pub(crate) const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
-
-/// A queue as one consumer group sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct PopQueue {
-    pub group: String,
-    /// The popped topic, or the group's retry topic for it.
-    pub topic: String,
-    pub queue_id: u32,
-}
-
-impl PopQueue {
-    pub(crate) fn key(&self) -> (&str, &str, u32) {
-        (&self.group, &self.topic, self.queue_id)
-    }
-}
 
 /// Names one delivery of a message in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

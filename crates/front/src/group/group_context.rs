@@ -115,6 +115,7 @@ impl GroupContext {
             threads: world.threads.clone(),
             process_id: world.process_id,
             salt: world.random.number() as u32,
+            memory_bytes: world.memory_bytes,
         };
         let broker = Arc::new(Broker::new(settings, group, state.clone(), views, &env));
         Self {

@@ -3,15 +3,17 @@
 //! The first change is announced at once, and changes that follow shortly after are coalesced. Otherwise, when hundreds of
 //! clients join together, each would get one notification for every other client.
 
-use raftmq_world::hash::HashSet;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftmq_broker::clients::ClientRegistry;
-use raftmq_broker::state::Groups;
+use raftmq_broker::state::{Deployment, Deployments, Groups};
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::request;
 use raftmq_remoting::command::language;
 use raftmq_remoting::header::ConsumerGroupHeader;
+use raftmq_world::hash::HashSet;
 use tokio::sync::Notify;
 
 use crate::limits::{
@@ -43,6 +45,21 @@ impl RebalanceNotifier {
         }
         if !pending_groups.is_empty() {
             self.group_added.notify_one();
+        }
+    }
+
+    /// Queues a notification for each consumer group whose drained consumers change. Runs until the task is aborted.
+    pub(crate) async fn follow_drains(&self, deployments: &Deployments) {
+        let mut changes = deployments.subscribe();
+        let mut known = BTreeSet::new();
+        while changes.changed().await.is_ok() {
+            let all = deployments.all();
+            let of_group = |one: &Arc<Deployment>| {
+                Vec::from_iter(one.drained.iter().map(|id| (one.group.clone(), id.clone())))
+            };
+            let present: BTreeSet<_> = all.iter().flat_map(of_group).collect();
+            self.add_groups(present.symmetric_difference(&known).map(|(group, _)| group.clone()));
+            known = present;
         }
     }
 

@@ -8,6 +8,7 @@ use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
 use raftmq_broker::consume::retry_queues::{Pair, popped_topic, require_topic};
 use raftmq_broker::queue::light_queues::named_light_queues;
 use raftmq_broker::state::State;
+use raftmq_broker::state::delivery_attributes::{base_need, bases_of_change};
 use raftmq_broker::state::lite_attributes::binding_need;
 use raftmq_message::batch::BatchIter;
 use raftmq_message::id::OffsetMessageId;
@@ -241,8 +242,16 @@ fn for_each_light_queue(
     named_light_queues(&header.topic, &header.properties).try_for_each(require)
 }
 
-fn needs_of_group(group: &SubscriptionGroupConfig, actions: Actions) -> impl Iterator<Item = Need<'_>> {
-    std::iter::once(Need::group(&group.group_name, actions)).chain(binding_need(&group.attributes))
+/// Calls `require` with each right that the creation or the change of a consumer group needs.
+fn require_group(
+    state: &State,
+    group: &SubscriptionGroupConfig,
+    actions: Actions,
+    require: &mut dyn FnMut(Need<'_>) -> Result<(), Denial>,
+) -> Result<(), Denial> {
+    require(Need::group(&group.group_name, actions))?;
+    let bases = bases_of_change(&state.groups, &group.group_name, &group.attributes);
+    bases.iter().map(|base| base_need(base)).chain(binding_need(&group.attributes)).try_for_each(require)
 }
 
 /// Calls `require` for each topic and group in a request's body, which is parsed as its handler parses it.
@@ -293,11 +302,11 @@ fn for_each_need_of_body(
             })?;
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => {
-            needs_of_group(&parse(command)?, actions).try_for_each(require)?;
+            require_group(state, &parse(command)?, actions, require)?;
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => {
             let groups = parse::<SubscriptionGroupList>(command)?.group_config_list;
-            groups.iter().flat_map(|group| needs_of_group(group, actions)).try_for_each(require)?;
+            groups.iter().try_for_each(|group| require_group(state, group, actions, require))?;
         }
         _ => require(Need::SuperUser)?,
     }

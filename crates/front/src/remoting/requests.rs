@@ -306,8 +306,8 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         UPDATE_CONSUMER_OFFSET,
         Leader,
         (GroupAndTopic, &[Sub, Update]),
-        Handler::Background(|context, _, command| {
-            Ok(Box::pin(offsets::update_consumer_offset(context, command)?))
+        Handler::Background(|context, channel, command| {
+            Ok(Box::pin(offsets::update_consumer_offset(context, channel, command)?))
         }),
     ),
     RequestSpec::new(

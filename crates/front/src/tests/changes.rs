@@ -51,9 +51,9 @@ pub(super) async fn store_group(
         consume_message_orderly: Some(group.consume_message_orderly),
         group_sys_flag: Some(group.group_sys_flag),
         consume_timeout_minutes: Some(group.consume_timeout_minutes),
-        priority_factor: None,
         retry_policy: Some(group.retry_policy),
         subscriptions: Some(group.subscriptions),
+        ..GroupChange::default()
     };
     broker.consumer_groups().change_group(&change).await
 }

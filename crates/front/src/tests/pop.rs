@@ -8,7 +8,9 @@ use super::*;
 
 mod carrying;
 mod children;
+mod deployments;
 mod full_disk;
+mod lanes;
 mod priorities;
 mod retries;
 

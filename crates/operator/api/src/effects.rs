@@ -102,7 +102,11 @@ impl Request {
                 "Create the consumer group {}{}{}.",
                 new.group,
                 on(&new.broker),
-                changes([list("attributes", &new.attributes)])
+                changes([
+                    list("attributes", &new.attributes),
+                    new.lane_of.as_ref().map(|base| format!("it is a lane of {base}")),
+                    new.lane_rule.as_ref().map(|rule| format!("its rule is {rule}")),
+                ])
             ),
             Self::ChangeGroup(change) => format!(
                 "Change the consumer group {}{}{}.",
@@ -120,6 +124,16 @@ impl Request {
                         "gRPC consumers get its messages in {}order",
                         if on { "" } else { "any " }
                     )),
+                    change.rate_limit.map(|limit| match limit {
+                        0 => "no rate limit".to_owned(),
+                        _ => format!("at most {limit} messages a second"),
+                    }),
+                    change.paused.map(|on| format!("it is {}paused", if on { "" } else { "not " })),
+                    list("drain", &change.drain),
+                    list("stop draining", &change.undrain),
+                    change.lane_rule.as_ref().map(|rule| format!("its rule is {rule}")),
+                    change.lane_idle_time.as_ref().map(|time| format!("its idle time is {time}")),
+                    change.end_lane.then(|| "the lane ends for good".to_owned()),
                 ])
             ),
             Self::DeleteGroup(old) => format!(
@@ -149,6 +163,16 @@ impl Request {
                 copy.group,
                 copy.source,
                 copy.topic.as_ref().map(|topic| format!(" in the topic {topic}")).unwrap_or_default()
+            ),
+            Self::DeleteOffsets(old) => format!(
+                "Delete the offsets of the consumer group {} in the topic {}. It never gets the messages and retries of that \
+                 topic which it has not consumed.",
+                old.group, old.topic
+            ),
+            Self::DiscardDeferred(old) => format!(
+                "Discard the deferred messages of the consumer group {}{}. It never gets them.",
+                old.group,
+                old.topic.as_ref().map(|topic| format!(" in the topic {topic}")).unwrap_or_default()
             ),
             Self::SetRequestMode(set) => format!(
                 "Let the consumer group {} {} the topic {}. Consumers that assign their queues themselves keep pulling. Messages \
@@ -239,6 +263,12 @@ impl Request {
             Self::DeleteGroup(old) => format!("The consumer group {} is deleted on {brokers}.", old.group),
             Self::CopyOffsets(copy) => {
                 format!("{} has the offsets of {} on {brokers}.", copy.group, copy.source)
+            }
+            Self::DeleteOffsets(old) => {
+                format!("The offsets of {} in {} are deleted on {brokers}.", old.group, old.topic)
+            }
+            Self::DiscardDeferred(old) => {
+                format!("The deferred messages of {} are discarded on {brokers}.", old.group)
             }
             Self::SetRequestMode(set) => {
                 format!("{} {}s {} on {brokers}.", set.group, name_of(&set.mode), set.topic)

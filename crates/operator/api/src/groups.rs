@@ -58,6 +58,18 @@ pub struct CreateGroup {
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
+    /// Make it a lane of this base group, which then no longer gets the messages that the lane's rule matches
+    #[arg(long, value_name = "BASE_GROUP")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane_of: Option<String>,
+    /// The messages of the lane: a percentage of the keys such as 5%, or an SQL92 expression such as "env = 'test'"
+    #[arg(long, value_name = "RULE")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane_rule: Option<String>,
+    /// End the lane after this long without consumers, such as 10m. Default: never
+    #[arg(long, value_name = "DURATION")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane_idle_time: Option<String>,
     /// Only on this broker. Default: on all
     #[arg(long)]
     pub broker: Option<String>,
@@ -89,6 +101,34 @@ pub struct ChangeGroup {
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
+    /// The number of messages a second that all its consumers together get at most; 0 removes the limit
+    #[arg(long, value_name = "MESSAGES")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rate_limit: Option<u32>,
+    /// The consumers get no messages and no errors, as if there were no messages
+    #[arg(long, value_name = "true|false")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<bool>,
+    /// Let the consumer with this id finish its messages, and then give its queues to the other consumers
+    #[arg(long, value_name = "CLIENT_ID")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drain: Vec<String>,
+    /// Let a drained consumer get messages again
+    #[arg(long, value_name = "CLIENT_ID")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undrain: Vec<String>,
+    /// The rule of a lane for the messages that are stored from now on: a percentage such as 50%, or an SQL92 expression
+    #[arg(long, value_name = "RULE")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane_rule: Option<String>,
+    /// End the lane after this long without consumers, such as 10m; 0 means never
+    #[arg(long, value_name = "DURATION")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane_idle_time: Option<String>,
+    /// End the lane for good, and give its unconsumed messages to its base group
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub end_lane: bool,
     /// Only on this broker. Default: on all that have the consumer group
     #[arg(long)]
     pub broker: Option<String>,
@@ -142,6 +182,24 @@ pub struct CopyOffsets {
     pub topic: Option<String>,
 }
 
+/// Delete the offsets that a consumer group has in a topic which it no longer reads
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteOffsets {
+    pub group: String,
+    pub topic: String,
+}
+
+/// Give up the deferred messages of a consumer group, which wait for a consumer whose subscription matches them
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct DiscardDeferred {
+    pub group: String,
+    /// Only the messages of this topic
+    #[arg(long)]
+    pub topic: Option<String>,
+}
+
 /// A consumer group on all its brokers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct GroupSummary {
@@ -163,6 +221,43 @@ pub struct GroupSummary {
     pub is_broadcasting: bool,
     /// True if the consumers have different subscriptions.
     pub has_conflicts: bool,
+    /// The time since which the consumers have different subscriptions.
+    #[serde(default)]
+    pub conflicts_since_ms: Option<i64>,
+    /// The part of the lag that waits for a consumer whose subscription matches it.
+    #[serde(default)]
+    pub deferred: u64,
+    #[serde(default)]
+    pub is_paused: bool,
+    /// The number of messages a second that the consumers get at most.
+    #[serde(default)]
+    pub rate_limit: Option<u64>,
+    /// Set if the consumer group is a lane.
+    #[serde(default)]
+    pub lane: Option<Lane>,
+    /// The FIFO topics whose order the consumers do not keep.
+    #[serde(default)]
+    pub unordered_topics: Vec<String>,
+}
+
+/// A consumer group that gets a part of the messages of its base group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct Lane {
+    pub name: String,
+    pub base: String,
+    /// A percentage of the keys, or an SQL92 expression.
+    pub rule: String,
+    /// The time without consumers after which the lane ends.
+    pub idle_ms: Option<u64>,
+    pub has_ended: bool,
+}
+
+/// A consumer that gets no further messages.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Drain {
+    pub consumer: String,
+    /// True once the consumer has finished its messages, so that it can be stopped.
+    pub is_done: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -197,6 +292,15 @@ pub struct Group {
     pub held_topics: Vec<String>,
     pub clients: Vec<Client>,
     pub subscriptions: Vec<Subscription>,
+    /// The lanes of which this consumer group is the base group, in the order in which their rules are tried.
+    #[serde(default)]
+    pub lanes: Vec<Lane>,
+    /// The connected consumers that are being drained.
+    #[serde(default)]
+    pub drains: Vec<Drain>,
+    /// True if there are so many deferred messages that consumers wait instead of deferring more.
+    #[serde(default)]
+    pub is_deferring_suspended: bool,
     /// One list of client ids for each set of consumers with equal subscriptions; empty if all agree.
     pub conflicts: Vec<Vec<String>>,
     /// The topics whose permission keeps consumers from reading.
@@ -213,6 +317,9 @@ pub struct Subscription {
     /// `TAG` or `SQL92`.
     pub kind: String,
     pub expression: String,
+    /// The ids of the consumers that have this subscription.
+    #[serde(default)]
+    pub consumers: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -228,6 +335,12 @@ pub struct QueueProgress {
     pub committed: Option<u64>,
     pub lag: u64,
     pub lag_ms: u64,
+    /// The part of the lag that is deferred.
+    #[serde(default)]
+    pub deferred: u64,
+    /// The offset of the oldest deferred message.
+    #[serde(default)]
+    pub first_deferred: Option<u64>,
     /// The orderly consumer that holds the queue's lock.
     pub locked_by: Option<String>,
     /// The connected consumer that has last pulled the queue, or has its oldest message in flight.

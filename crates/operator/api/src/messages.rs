@@ -302,6 +302,12 @@ pub struct Event {
     pub consumer: Option<String>,
     /// The message or copy that was stored at this time.
     pub message: Option<GetMessage>,
+    /// The lane or the base group that gets the message instead of this consumer group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// True if the message waits because it is deferred.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deferred: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -344,6 +350,12 @@ pub enum EventKind {
 pub struct Consumption {
     pub group: String,
     pub state: ConsumptionState,
+    /// The lane or the base group that gets the message instead of this consumer group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// True if the message waits for a consumer whose subscription matches it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_deferred: bool,
     /// The consumer's host; null unless a trace records it.
     pub consumer: Option<String>,
     /// Null unless a trace records it.

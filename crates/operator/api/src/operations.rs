@@ -153,6 +153,8 @@ operations! {
     DeleteGroup: DELETE "/groups/{group}", Permission::Group(&[Action::Delete]) => Done;
     ResetOffsets: POST "/groups/{group}/offsets/reset", UPDATE_GROUP => Reset;
     CopyOffsets: POST "/groups/{group}/offsets/copy", UPDATE_GROUP => Done;
+    DeleteOffsets: DELETE "/groups/{group}/topics/{topic}/offsets", UPDATE_GROUP => Done;
+    DiscardDeferred: DELETE "/groups/{group}/deferred-messages", UPDATE_GROUP => Done;
     SetRequestMode: PUT "/groups/{group}/modes/{topic}", UPDATE_GROUP => Done;
     ListInFlight: GET "/groups/{group}/in-flight", VIEW => Page<InFlightMessage>;
     EndLease: POST "/groups/{group}/in-flight/{topic}/{broker}/{queue}/{offset}", OPERATE => Done;

@@ -9,7 +9,7 @@ use raftmq_message::properties::names;
 use crate::archive::Archive;
 use crate::clients::Client;
 use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
-use crate::groups::{Group, GroupSummary, QueueProgress, QueueReset, Subscription};
+use crate::groups::{Drain, Group, GroupSummary, Lane, QueueProgress, QueueReset, Subscription};
 use crate::leases::InFlightMessage;
 use crate::lite_topics::LiteTopic;
 use crate::messages::{Consumption, ConsumptionState, GetMessage, Message, MessageDetails};
@@ -25,6 +25,7 @@ use crate::users::{AuditEntry, User};
 /// Lists show this many characters of a body.
 const BODY_CHARS_MAX: usize = 200;
 const LAGGING_TOPICS_MAX: usize = 5;
+const NAMED_CONSUMERS_MAX: usize = 5;
 
 fn link(name: &str, to: fn(String) -> Link) -> Cell {
     Cell::Link(name.to_owned(), to(name.to_owned()))
@@ -45,6 +46,15 @@ fn yes_no(is_true: bool) -> Cell {
 
 fn state(text: &str, severity: Option<Severity>) -> Cell {
     State(text.to_owned(), severity)
+}
+
+/// Returns the name of a message's state in a consumer group, unless a lane or a deferral says more.
+fn delivery_state(name: String, owner: Option<&String>, is_deferred: bool) -> String {
+    match owner {
+        Some(owner) => format!("belongs to {owner}"),
+        None if is_deferred => "deferred".to_owned(),
+        None => name,
+    }
 }
 
 /// Implements [`Row`] for types, each with the name of its value and its columns.
@@ -166,7 +176,7 @@ rows! {
     }
     Consumption, consumption {
         "Consumer group": link(&consumption.group, Link::Group),
-        "State": State(name_of(&consumption.state), match consumption.state {
+        "State": State(delivery_state(name_of(&consumption.state), consumption.owner.as_ref(), consumption.is_deferred), match consumption.state {
             ConsumptionState::Consumed => None,
             ConsumptionState::Dead => Some(Severity::Warning),
             _ => Some(Severity::Info),
@@ -178,7 +188,7 @@ rows! {
     }
     Event, event {
         "Time": event.time_ms.map_or(Cell::phrase("now"), Time),
-        "Event": State(name_of(&event.kind).replace('_', " "), match event.kind {
+        "Event": State(delivery_state(name_of(&event.kind).replace('_', " "), event.owner.as_ref(), event.is_deferred), match event.kind {
             EventKind::Consumed | EventKind::ListenerSucceeded => None,
             EventKind::Failed | EventKind::ListenerFailed => Some(Severity::Warning),
             EventKind::DeadLetter => Some(Severity::Critical),
@@ -202,6 +212,18 @@ rows! {
             count => Cell::Link(count.to_string(), Link::DeadLetters(group.name.clone())),
         },
         "Of these resent": group.resent_dead_letters.map_or(unknown(), Count),
+        "Lane of": Cell::of(group.lane.as_ref(), |lane| link(&lane.base, Link::Group)),
+    }
+    Lane, lane {
+        "Lane": link(&lane.name, Link::Group),
+        "Base group": link(&lane.base, Link::Group),
+        "State": if lane.has_ended { state("ended", Some(Severity::Info)) } else { state("active", None) },
+        "Rule": Cell::text(&lane.rule),
+        "Ends when idle for": Cell::of(lane.idle_ms, Duration),
+    }
+    Drain, drain {
+        "Drained consumer": Cell::text(&drain.consumer),
+        "State": if drain.is_done { state("drained", None) } else { state("finishing", Some(Severity::Info)) },
     }
     Group, group {
         "State": group.summary.state(),
@@ -219,6 +241,8 @@ rows! {
         "Of these resent": group.summary.resent_dead_letters.map_or(unknown(), Count),
         "Popped topics": joined(&group.popped_topics),
         "In flight": Count(group.in_flight),
+        "Deferred": Count(group.summary.deferred),
+        "Rate limit/s": Cell::of(group.summary.rate_limit, Count),
         "Max retries": Cell::text(group.max_retries),
         "Orderly": yes_no(group.orderly),
         "Priority factor": group.priority_factor.map_or(unknown(), Count),
@@ -229,6 +253,10 @@ rows! {
         "Topic": link(&subscription.topic, Link::Topic),
         "Filter": Cell::text(&subscription.kind),
         "Expression": Cell::text(&subscription.expression),
+        "Consumers": match subscription.consumers.len() {
+            ..=NAMED_CONSUMERS_MAX => joined(&subscription.consumers),
+            count => Cell::Text(format!("{}, … ({count})", subscription.consumers[..NAMED_CONSUMERS_MAX].join(", "))),
+        },
     }
     QueueProgress, queue {
         "Topic": match queue.lite_topic.as_ref() == Some(&queue.topic) {
@@ -398,10 +426,19 @@ impl Group {
     }
 }
 
+impl Group {
+    /// Returns the table of the lanes of a base group, or of the one lane that this consumer group is.
+    pub fn lane_table(&self) -> Table {
+        Table::of(if self.lanes.is_empty() { self.summary.lane.as_slice() } else { &self.lanes })
+    }
+}
+
 impl GroupSummary {
     fn state(&self) -> Cell {
         match self {
             Self { is_enabled: false, .. } => state("disabled", Some(Severity::Warning)),
+            Self { lane: Some(Lane { has_ended: true, .. }), .. } => state("ended", Some(Severity::Info)),
+            Self { is_paused: true, .. } => state("paused", Some(Severity::Warning)),
             Self { has_conflicts: true, .. } => state("conflicting", Some(Severity::Warning)),
             Self { consumers: 0, lag, .. } => {
                 state("offline", Some(if *lag > 0 { Severity::Warning } else { Severity::Info }))

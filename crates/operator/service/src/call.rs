@@ -69,6 +69,8 @@ pub(crate) enum Call {
     },
     /// Asks the leader of the home for the broker groups that have missed changes of its journal.
     Behind,
+    /// Asks a leader what the consumer groups with a rate limit ask of it.
+    Demands,
     /// Asks the leader for the next names of the topics of applications.
     TopicNames {
         after: String,
@@ -155,6 +157,7 @@ impl Call {
             | Self::Remains
             | Self::Followed
             | Self::Behind
+            | Self::Demands
             | Self::TopicNames { .. }
             | Self::Shapes(_)
             | Self::Eras(_)

@@ -30,6 +30,7 @@ use crate::missed_users::{MissedUsers, UserLag};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
+use crate::rate_limits::share_rate_limits;
 use crate::scaling::{Follower, Home, control, journal, lift_barriers};
 use crate::sender::Sender;
 use crate::turns::Turns;
@@ -74,7 +75,8 @@ impl Admin {
     pub async fn follow_layout(self: Arc<Self>) {
         let brokers = &self.brokers;
         let journal = journal::repeat_missed_changes(brokers);
-        tokio::join!(biased; self.follower.run(brokers), control(brokers), journal, lift_barriers(brokers));
+        let limits = Box::pin(share_rate_limits(brokers));
+        tokio::join!(biased; self.follower.run(brokers), control(brokers), journal, lift_barriers(brokers), limits);
     }
 
     /// Finds out whether one of this node's broker groups has missed a change of users.

@@ -45,6 +45,7 @@ async fn add_pulls(fan_out: &FanOut<'_>, call: &Call, broker: &str, part: &mut G
     }
     let Ok(Ok((served, _))) = timeout(PATIENCE, select_ok(queries)).await else { return };
     part.consumed_per_second = served.consumed_per_second;
+    part.summary.unordered_topics.clone_from(&served.summary.unordered_topics);
     let queues: BTreeMap<_, _> =
         served.queues.iter().map(|queue| ((&*queue.topic, queue.queue), queue)).collect();
     for queue in &mut part.queues {

@@ -23,6 +23,8 @@ pub(crate) const OVERVIEW_GROUPS_MAX: usize = 10;
 const LAG_MS_MIN: u64 = 30_000;
 /// A dead letter is reported for this long.
 const DEAD_LETTER_REPORT_MS: i64 = 86_400_000;
+/// Consumers that subscribe differently for longer than this are hardly being deployed.
+const DEPLOYMENT_MS_MAX: u64 = 3_600_000;
 const CLOCK_WARNING_MS: u64 = 1000;
 const MEMBER_LAG_MIN: u64 = 1000;
 
@@ -246,7 +248,11 @@ fn has_new_dead_letter(group: &GroupSummary, now_ms: i64) -> bool {
 }
 
 pub(crate) fn needs_attention(group: &GroupSummary, now_ms: i64) -> bool {
-    group.lag_ms >= LAG_MS_MIN || group.has_conflicts || has_new_dead_letter(group, now_ms)
+    group.lag_ms >= LAG_MS_MIN
+        || group.has_conflicts
+        || group.is_paused
+        || !group.unordered_topics.is_empty()
+        || has_new_dead_letter(group, now_ms)
 }
 
 /// Returns the findings of the overview about consumer groups.
@@ -274,8 +280,17 @@ pub(crate) fn of_groups(mut groups: Vec<GroupSummary>, now_ms: i64) -> Vec<Findi
     groups.into_iter().take(OVERVIEW_GROUPS_MAX).flat_map(of_group).collect()
 }
 
+fn is_ended_lane(group: &GroupSummary) -> bool {
+    group.lane.as_ref().is_some_and(|lane| lane.has_ended)
+}
+
 fn is_consuming(group: &GroupSummary) -> bool {
-    group.is_enabled && group.consumers > 0 && !group.has_conflicts
+    group.is_enabled
+        && group.consumers > 0
+        && !group.has_conflicts
+        && !group.is_paused
+        && !is_ended_lane(group)
+        && group.deferred == 0
 }
 
 /// Returns the findings that need no details of a group.
@@ -289,19 +304,23 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             format!("{backlog} is disabled and gets no messages."),
             "Enable it in the consumer group's settings.",
         ));
+    } else if is_ended_lane(group) {
+        let text = "The lane has ended, and its base group has not taken over all its messages yet.";
+        found.extend(
+            (group.lag > 0)
+                .then(|| Finding::new(Info, text, "Make sure that the consumers of the base group run.")),
+        );
+    } else if group.is_paused {
+        let remedy = "Let it go on with `raftmq group change NAME --paused false`.";
+        found.push(Finding::new(Warning, format!("{backlog} is paused and gets no messages."), remedy));
     } else if group.consumers == 0 && group.lag > 0 {
-        let remedy = "Start its consumers. If the consumer group is no longer needed, delete it.";
+        let remedy = match group.lane {
+            Some(_) => "Start its consumers, or end the lane so that its base group gets its messages.",
+            None => "Start its consumers. If the consumer group is no longer needed, delete it.",
+        };
         found.push(Finding::new(Warning, format!("{backlog} has no connected consumer."), remedy));
     }
-    if group.has_conflicts {
-        let remedy =
-            "Give all its consumers the same topics and filters, or give them separate consumer groups.";
-        found.push(Finding::new(
-            Warning,
-            "Its consumers have different subscriptions, so messages are skipped or stay unconsumed.",
-            remedy,
-        ));
-    }
+    found.extend(of_subscriptions(group, now_ms));
     if has_new_dead_letter(group, now_ms) {
         let remedy = "Find out from the consumers' logs why they failed, and then resend them.";
         let resent = group.resent_dead_letters.unwrap_or(0);
@@ -316,6 +335,78 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             remedy,
         ));
     }
+    found
+}
+
+/// Returns the findings about what the consumers of a group subscribe to.
+fn of_subscriptions(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let conflict_ms =
+        group.conflicts_since_ms.map_or(0, |since_ms| (now_ms - since_ms).max(0).unsigned_abs());
+    if group.has_conflicts && conflict_ms > DEPLOYMENT_MS_MAX {
+        found.push(Finding::new(
+            Warning,
+            format!(
+                "Its consumers have had different subscriptions for {}, so some messages wait.",
+                format_duration(conflict_ms)
+            ),
+            "Give all its consumers the same topics and filters, or give them separate consumer groups.",
+        ));
+    } else if group.has_conflicts {
+        found.push(Finding::new(
+            Warning,
+            "Its consumers have different subscriptions. A message that only some of them match may wait until they agree.",
+            "Finish the deployment. An orderly consumer or a pull consumer stops at such a message, and so do the later \
+             messages of its queue.",
+        ));
+    } else if group.deferred > 0 && group.consumers > 0 && !is_ended_lane(group) {
+        found.push(Finding::new(
+            Warning,
+            format!("It has {} that its running consumers do not take.", counted(group.deferred, "deferred message")),
+            "Start push or simple consumers whose subscription matches these messages, or give the messages up with `raftmq \
+             group discard-deferred`.",
+        ));
+    }
+    found.extend(group.unordered_topics.iter().map(|topic| {
+        Finding::new(
+            Warning,
+            format!("It reads the FIFO topic {topic} but is not orderly, so messages with the same key can overtake each other."),
+            "For gRPC consumers, run `raftmq group change NAME --orderly true`. Give other consumers an orderly listener.",
+        )
+    }));
+    found
+}
+
+/// Returns the findings about single queues and topics that a deployment has left behind.
+fn of_leftovers(group: &Group) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let deferred = group.queues.iter().filter_map(|queue| Some((queue, queue.first_deferred?)));
+    if let Some((queue, offset)) = deferred.max_by_key(|(queue, _)| queue.lag_ms) {
+        let text = format!("The oldest deferred message is {}/{offset} in {}.", queue.name(), queue.topic);
+        found.push(Finding::new(Info, text, "Look at that message with `raftmq message show`."));
+    }
+    if group.is_deferring_suspended {
+        found.push(Finding::new(
+            Warning,
+            "No further messages can be deferred, so consumers stop at each message that only other consumers match.",
+            "Finish the deployment, or run `raftmq group discard-deferred` for the consumer groups with deferred messages.",
+        ));
+    }
+    let is_dropped = |queue: &&QueueProgress| {
+        queue.lag > 0
+            && queue.lite_topic.is_none()
+            && !queue.topic.starts_with(RETRY_PREFIX)
+            && !group.subscriptions.is_empty()
+            && group.subscriptions.iter().all(|known| known.topic != queue.topic)
+    };
+    let dropped: BTreeSet<_> = group.queues.iter().filter(is_dropped).map(|queue| &queue.topic).collect();
+    found.extend(dropped.into_iter().map(|topic| {
+        Finding::new(
+            Info,
+            format!("No running consumer subscribes to the topic {topic}, which still counts for the lag."),
+            "If the application has dropped that topic, run `raftmq offset delete`.",
+        )
+    }));
     found
 }
 
@@ -344,6 +435,7 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
         let remedy = "Nothing is needed while the lag falls. Otherwise look at the queue with the oldest message, and check that all broker groups are up.";
         found.insert(0, Finding::new(Info, text, remedy));
     }
+    found.extend(of_leftovers(&group));
     let mut queues = BTreeMap::new();
     // Consumers that pop share the queues.
     group
@@ -365,6 +457,16 @@ pub(crate) fn diagnosed(mut group: Group, now_ms: i64) -> Group {
 /// Explains the lag of a group whose consumers are connected and allowed to consume.
 fn cause_of_lag(group: &Group) -> Finding {
     let behind = format_duration(group.summary.lag_ms);
+    let is_reached = |limit: &u64| group.consumed_per_second.is_some_and(|rate| rate >= *limit as f64 / 2.0);
+    if let Some(limit) = group.summary.rate_limit.filter(is_reached) {
+        let text =
+            format!("It is {behind} behind, and is limited to {} a second.", counted(limit, "message"));
+        return Finding::new(
+            Info,
+            text,
+            "Raise or remove the limit with `raftmq group change NAME --rate-limit`.",
+        );
+    }
     if group.in_flight > 0 {
         return Finding::new(
             Warning,

@@ -46,6 +46,7 @@ mod outgoing_message;
 mod overview;
 mod permissions;
 mod polling;
+mod rate_limits;
 mod routes;
 mod scaling;
 mod sender;

@@ -137,6 +137,13 @@ impl Merge for GroupSummary {
         self.is_enabled &= other.is_enabled;
         self.is_broadcasting |= other.is_broadcasting;
         self.has_conflicts |= other.has_conflicts;
+        self.conflicts_since_ms = self.conflicts_since_ms.into_iter().chain(other.conflicts_since_ms).min();
+        self.deferred += other.deferred;
+        self.is_paused |= other.is_paused;
+        self.rate_limit = self.rate_limit.or(other.rate_limit);
+        self.lane = self.lane.take().into_iter().chain(other.lane).max_by_key(|lane| lane.has_ended);
+        let topics = self.unordered_topics.drain(..).chain(other.unordered_topics);
+        self.unordered_topics = combined(topics, String::clone, |_, _| {});
     }
 }
 
@@ -151,8 +158,16 @@ impl Merge for Group {
         self.subscriptions = combined(
             subscriptions,
             |subscription| (subscription.topic.clone(), subscription.expression.clone()),
-            |_, _| {},
+            |all, one| {
+                all.consumers =
+                    combined(all.consumers.drain(..).chain(one.consumers), String::clone, |_, _| {})
+            },
         );
+        let lanes = self.lanes.drain(..).chain(other.lanes);
+        self.lanes = combined(lanes, |lane| lane.name.clone(), |all, one| all.has_ended |= one.has_ended);
+        let drains = self.drains.drain(..).chain(other.drains);
+        self.drains = combined(drains, |drain| drain.consumer.clone(), |all, one| all.is_done &= one.is_done);
+        self.is_deferring_suspended |= other.is_deferring_suspended;
         if self.conflicts.is_empty() {
             self.conflicts = other.conflicts;
         }

@@ -4,13 +4,17 @@ use std::net::SocketAddr;
 
 use raftmq_access::{AccessControl, Action, Actions, Denial, Need, Principal, Role};
 use raftmq_api::text::name_of;
-use raftmq_api::{ChangeGroup, CreateGroup, Message, Permission, Request, UserRole};
+use raftmq_api::{Message, Permission, Request, UserRole};
 use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, require_topic};
+use raftmq_broker::metadata::GroupChange;
+use raftmq_broker::state::delivery_attributes::{
+    LANE_BASE, LANE_ENDED, LANE_IDLE_MS, LANE_RULE, base_need, bases_of_change,
+};
 use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
 use raftmq_message::topic::dlq_topic;
 
-use crate::attributes::attribute_changes;
+use crate::attributes::{group_change, group_creation};
 use crate::node::NodeParts;
 use crate::outgoing_message::message_of;
 
@@ -31,22 +35,44 @@ pub(crate) fn role_of(role: Option<Role>) -> UserRole {
     }
 }
 
-/// Checks the light queues that a send names, and the parent to which a group gets bound.
-fn require_children(
+/// Checks the parent to which a change binds a consumer group, and the base group of a lane.
+fn require_for_group(
+    node: &NodeParts,
+    change: &GroupChange,
+    require: impl Fn(Need<'_>) -> Result<(), Denial>,
+) -> Result<(), Denial> {
+    let servers: Vec<_> = node.members().into_iter().filter_map(|member| member.server().ok()).collect();
+    let signed = change.attributes.signed();
+    let mut bases: Vec<_> = signed.get(&format!("+{LANE_BASE}")).cloned().into_iter().collect();
+    bases.extend(
+        servers.iter().flat_map(|server| bases_of_change(&server.state().groups, &change.name, signed)),
+    );
+    // This node may have no replica that knows the lane. The empty name stands for all consumer groups.
+    let mut names = signed.keys().filter_map(|name| name.get(1..)).chain(change.cleared.iter().copied());
+    if bases.is_empty() && names.any(|name| [LANE_RULE, LANE_IDLE_MS, LANE_ENDED].contains(&name)) {
+        bases.push(String::new());
+    }
+    bases.iter().map(|base| base_need(base)).chain(change.attributes.binding_need()).try_for_each(require)
+}
+
+/// Checks what a request names besides its own topic or consumer group. The node refuses a request that cannot be read.
+fn require_others(
+    node: &NodeParts,
     request: &Request,
     require: impl Fn(Need<'_>) -> Result<(), Denial>,
 ) -> Result<(), Denial> {
     match request {
         Request::SendMessage(send) => {
-            // The node refuses a message that cannot be built.
             let Ok(message) = message_of(send) else { return Ok(()) };
             let mut queues =
                 light_queues_in(message.property(names::MULTI_DISPATCH).unwrap_or_default()).into_iter();
             queues.try_for_each(|name| require(Need::topic(name, Actions::of(&[Action::Pub]))))
         }
-        Request::CreateGroup(CreateGroup { attributes, .. })
-        | Request::ChangeGroup(ChangeGroup { attributes, .. }) => {
-            attribute_changes(attributes).unwrap_or_default().binding_need().map_or(Ok(()), require)
+        Request::CreateGroup(new) => {
+            group_creation(new).map_or(Ok(()), |change| require_for_group(node, &change, require))
+        }
+        Request::ChangeGroup(change) => {
+            group_change(change).map_or(Ok(()), |change| require_for_group(node, &change, require))
         }
         _ => Ok(()),
     }
@@ -95,7 +121,7 @@ impl Caller {
         let parameters = request.parameters();
         let named = |name: &str| parameters.get(name).and_then(|value| value.as_str());
         let require = |need: Need<'_>| principal.require(need, self.address.ip());
-        require_children(request, require)?;
+        require_others(node, request, require)?;
         let require_named_topic = |name: &str, actions| {
             let members = node.members().into_iter().filter(|_| is_retry_queue(name));
             let mut servers: Vec<_> = members.filter_map(|member| member.server().ok()).collect();

@@ -14,7 +14,7 @@ use crate::consume::retry_queues::{addressee, is_retry_queue_of, is_shared};
 use crate::queue::kind::QueueKind;
 use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::Replica;
-use crate::state::QueueLeases;
+use crate::state::{OffsetSet, QueueLeases};
 
 /// In a retry queue with several owners, this many messages are read to tell whose they are. Later ones count
 /// for every owner, until the leader has moved them apart.
@@ -39,6 +39,8 @@ pub struct Backlog {
     foreign: Vec<u64>,
     /// The topic, if the backlog begins in the archive.
     archived_topic: Option<String>,
+    /// The deferred messages count from this offset on, and only below `next`.
+    deferred: Option<(u64, Arc<OffsetSet>)>,
 }
 
 impl Backlog {
@@ -83,7 +85,10 @@ impl Backlog {
             size: place.size,
             tags_code: 0,
         });
-        let is_archived = queue.as_ref().is_some_and(|queue| first < queue.min_offset());
+        let deferred = replica.state().deferred.get(group, topic, queue_id);
+        let oldest =
+            deferred.as_ref().and_then(|offsets| offsets.within(min_offset..first).next()).unwrap_or(first);
+        let is_archived = queue.as_ref().is_some_and(|queue| oldest < queue.min_offset());
         Self {
             queue_id,
             committed,
@@ -95,6 +100,7 @@ impl Backlog {
             leased_from,
             first_carried,
             foreign,
+            deferred: deferred.map(|offsets| (min_offset, offsets)),
             archived_topic: is_archived.then(|| topic.to_owned()),
         }
     }
@@ -104,11 +110,28 @@ impl Backlog {
         Self::new(replica, group, topic, queue_id, replica.state().offsets.get(group, topic, queue_id))
     }
 
-    /// Returns the number of messages that are ready or in flight.
+    /// Returns the number of messages that are ready, in flight or deferred.
     pub fn lag(&self) -> u64 {
-        self.lag_below(self.max_offset)
+        self.lag_below(self.max_offset) + self.deferred()
     }
 
+    pub fn deferred(&self) -> u64 {
+        self.deferred_below(self.next)
+    }
+
+    fn deferred_below(&self, end: u64) -> u64 {
+        self.deferred.as_ref().map_or(0, |(first, offsets)| offsets.count_in(*first..end.min(self.next)))
+    }
+
+    pub fn first_deferred(&self) -> Option<u64> {
+        self.deferred.as_ref().and_then(|(first, offsets)| offsets.within(*first..self.next).next())
+    }
+
+    pub(super) fn is_deferred(&self, offset: u64) -> bool {
+        self.deferred.as_ref().is_some_and(|(_, offsets)| offsets.contains(offset))
+    }
+
+    /// Returns the number of messages below an offset that are ready or in flight.
     pub fn lag_below(&self, offset: u64) -> u64 {
         let foreign = self.foreign.partition_point(|foreign| *foreign < offset) as u64;
         self.in_flight_below(offset) + offset.min(self.max_offset).saturating_sub(self.next) - foreign
@@ -117,7 +140,8 @@ impl Backlog {
     /// Returns the number of messages that the group loses if the queue expires below an offset.
     pub(crate) fn lost_below(&self, offset: u64) -> u64 {
         let is_carried = self.leases.as_ref().is_some_and(|leases| !leases.is_orderly);
-        self.lag_below(offset) - if is_carried { self.in_flight_below(offset) } else { 0 }
+        self.lag_below(offset) + self.deferred_below(offset)
+            - if is_carried { self.in_flight_below(offset) } else { 0 }
     }
 
     /// Returns true if a message below an offset must not expire in the archive, as it is in flight.
@@ -155,7 +179,9 @@ impl Backlog {
     }
 
     pub(crate) fn oldest_offset(&self) -> Option<u64> {
-        self.leased_offsets().skip_while(|offset| *offset < self.first).chain(self.ready_offsets(0)).next()
+        let unconsumed =
+            self.leased_offsets().skip_while(|offset| *offset < self.first).chain(self.ready_offsets(0));
+        unconsumed.take(1).chain(self.first_deferred()).min()
     }
 
     /// Returns the unit of the oldest unconsumed message, unless that is archived.
@@ -187,10 +213,16 @@ fn used_retry_topic(replica: &Replica, group: &str) -> Option<String> {
     queues.any(|queue_id| replica.store().queue(&name, queue_id).is_some()).then_some(name)
 }
 
-/// Returns the topics in which a group has offsets or retries.
+/// Returns the topics in which a group has offsets, retries or deferred messages.
 pub(crate) fn topics_of(replica: &Replica, group: &str) -> BTreeSet<String> {
     let commits = replica.state().offsets.of_group(group);
-    commits.into_iter().map(|commit| commit.topic).chain(used_retry_topic(replica, group)).collect()
+    let deferred = replica.state().deferred.of_group(group).into_iter().map(|(queue, _)| queue.topic);
+    commits
+        .into_iter()
+        .map(|commit| commit.topic)
+        .chain(deferred)
+        .chain(used_retry_topic(replica, group))
+        .collect()
 }
 
 /// Calls `visit` with each group, each of its [topics](topics_of), and its backlogs there. These include the

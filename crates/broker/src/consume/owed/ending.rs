@@ -14,12 +14,14 @@ use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::state::{
-    Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
-    RetryCutoffs,
+    Deferred, DeferredCommand, Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand,
+    PopQueue, Pops, RetryCutoff, RetryCutoffs,
 };
 
 /// One change has at most this many commands that remove a cutoff or a queue's leases.
 const REMOVALS_PER_CHANGE_MAX: usize = 64;
+/// One command discards at most this many deferred retries.
+const DISCARDED_PER_COMMAND_MAX: usize = 1024;
 /// The preview of a reset looks for retries among this many waiting messages of each delay level.
 const COUNTED_PER_LEVEL_MAX: usize = 100_000;
 
@@ -103,6 +105,7 @@ impl Retries {
     ) -> Result<Vec<OffsetCommit>, Error> {
         let Pair { group, topic } = pair;
         self.cancel_waiting(lock, group, Some(topic)).await?;
+        self.discard_deferred(lock, group, Some(topic)).await?;
         let popped = pair.queues(self.replica.state());
         let mut resets: Vec<_> = popped.flat_map(|name| self.ends_of(group, &name)).collect();
         for queue in self.queues_of(group, &retry_topic(group)) {
@@ -111,7 +114,7 @@ impl Retries {
             let searched_topic = topic.to_owned();
             let last = self
                 .read(move |retries| {
-                    retries.due_retries_of(&searched_queue, &searched_topic).next_back().transpose()
+                    retries.due_retries_of(&searched_queue, &searched_topic).next().transpose()
                 })
                 .await?;
             let Some(last) = last else { continue };
@@ -130,18 +133,55 @@ impl Retries {
         Ok(resets)
     }
 
-    /// Returns the offsets of one topic's unread retries in a queue for pulls.
-    fn due_retries_of(
+    /// Gives up the deferred messages of a group, or only those from one topic.
+    pub(crate) async fn discard_deferred(
+        self: &Arc<Self>,
+        lock: &CopyLock<'_>,
+        group: &str,
+        topic: Option<&str>,
+    ) -> Result<(), Error> {
+        let write = async |command| {
+            lock.write(Entry::command::<Deferred>(Purpose::FreeingSpace, &command)?).in_time().await.map(drop)
+        };
+        for (queue, offsets) in self.replica.state().deferred.of_group(group) {
+            match topic.filter(|topic| *topic != queue.topic && *topic != popped_topic(group, &queue.topic)) {
+                None => write(DeferredCommand::RemoveRange { queue, offsets: 0..u64::MAX }).await?,
+                Some(topic) if queue.topic == retry_topic(group) => {
+                    let source = queue.clone();
+                    let topic = topic.to_owned();
+                    let find = move |retries: &Self| {
+                        retries.retries_of(&source, &topic, offsets.within(0..u64::MAX)).collect()
+                    };
+                    let found: Vec<u64> = self.read(find).await?;
+                    for offsets in found.chunks(DISCARDED_PER_COMMAND_MAX) {
+                        write(DeferredCommand::Remove { queue: queue.clone(), offsets: offsets.to_vec() })
+                            .await?;
+                    }
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the offsets of one topic's unread retries in a queue for pulls, the newest first.
+    fn due_retries_of(&self, queue: &PopQueue, topic: &str) -> impl Iterator<Item = Result<u64, Error>> {
+        self.retries_of(queue, topic, self.unread(queue).rev())
+    }
+
+    /// Returns those of these offsets in a queue for pulls that have retries of one topic.
+    fn retries_of(
         &self,
         queue: &PopQueue,
         topic: &str,
-    ) -> impl DoubleEndedIterator<Item = Result<u64, Error>> {
+        offsets: impl Iterator<Item = u64>,
+    ) -> impl Iterator<Item = Result<u64, Error>> {
         let of_topic = move |offset| {
             self.read_own(queue, offset, |record| {
                 (consumed_topic(self.replica.state(), &queue.group, record)? == topic).then_some(offset)
             })
         };
-        self.unread(queue).map(of_topic).filter_map(Result::transpose)
+        offsets.map(of_topic).filter_map(Result::transpose)
     }
 
     /// Counts the messages of a topic that a group has sent back and not got again. May block on the disk.
@@ -149,16 +189,22 @@ impl Retries {
     /// # Errors
     /// A message cannot be read.
     pub fn count_sent_back(&self, Pair { group, topic }: Pair<'_>) -> Result<u64, Error> {
+        let mut count = self.count_waiting(group, Some(topic))?;
+        for queue in self.queues_of(group, &retry_topic(group)) {
+            self.due_retries_of(&queue, topic).try_for_each(|due| due.map(|_| count += 1))?;
+        }
+        Ok(count)
+    }
+
+    /// Counts the messages that a group has sent back and that are not due, or only those of one topic. May block on the disk.
+    pub(crate) fn count_waiting(&self, group: &str, topic: Option<&str>) -> Result<u64, Error> {
         let state = self.replica.state();
         let store = self.replica.store();
         let pulled = retry_topic(group);
         let mut count = 0;
-        for queue in self.queues_of(group, &pulled) {
-            self.due_retries_of(&queue, topic).try_for_each(|due| due.map(|_| count += 1))?;
-        }
         let is_own = |waiting: RecordView<'_>| {
             waiting.property(names::REAL_TOPIC) == Some(&pulled)
-                && waiting.property(names::RETRY_TOPIC) == Some(topic)
+                && (topic.is_none() || waiting.property(names::RETRY_TOPIC) == topic)
                 && !state.retry_cutoffs.cancel(&waiting)
         };
         for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {

@@ -34,6 +34,8 @@ pub enum Fate {
     Ready,
     InFlight,
     Retrying,
+    /// A consumer has passed over the message, and it stays owed.
+    Deferred,
     Dead,
     /// The message was consumed, filtered out or skipped.
     Passed,
@@ -172,6 +174,7 @@ fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fat
     match record.queue_offset().cast_unsigned() {
         offset if offset >= backlog.next => Fate::Ready,
         offset if backlog.is_in_flight(offset) => Fate::InFlight,
+        offset if backlog.is_deferred(offset) => Fate::Deferred,
         _ => Fate::Passed,
     }
 }

@@ -30,7 +30,7 @@ const ARCHIVED_PER_ENTRY_MAX: usize = 32;
 
 /// The retries of all groups.
 pub struct Retries {
-    pub(super) replica: Arc<Replica>,
+    pub(crate) replica: Arc<Replica>,
     topics: Arc<TopicRegistry>,
     pub(super) offsets: Arc<PendingOffsets>,
     pub(crate) encoder: Arc<SendEncoder>,
@@ -97,7 +97,7 @@ impl Retries {
     }
 
     /// Gives a group an offset in a queue, unless it has one.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &self,
         leadership: &Leadership,
         queue: &PopQueue,
@@ -111,7 +111,7 @@ impl Retries {
     }
 
     /// Runs `read` as [`Replica::read`] does.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, Error> + Clone + Send + 'static,
     ) -> Result<T, Error> {
@@ -139,7 +139,7 @@ impl Retries {
     }
 
     /// Limits the messages that one read takes from an offset on, as each archived one may need a block.
-    pub(super) fn read_max(&self, queue: &PopQueue, from: u64, local_max: usize) -> usize {
+    pub(crate) fn read_max(&self, queue: &PopQueue, from: u64, local_max: usize) -> usize {
         if self.reader(queue).is_archived(from) { ARCHIVED_PER_ENTRY_MAX } else { local_max }
     }
 
@@ -218,14 +218,14 @@ impl Retries {
     }
 
     /// Returns the queues of a retry topic.
-    pub(super) fn queues_of(&self, group: &str, topic: &str) -> Vec<PopQueue> {
+    pub(crate) fn queues_of(&self, group: &str, topic: &str) -> Vec<PopQueue> {
         let count = self.replica.state().topics.get(topic).map_or(0, |topic| topic.queues());
         let queue = |queue_id| PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
         (0..count).map(queue).collect()
     }
 
     /// Returns the offsets in a queue that its group has neither consumed nor popped.
-    pub(super) fn unread(&self, queue: &PopQueue) -> Range<u64> {
+    pub(crate) fn unread(&self, queue: &PopQueue) -> Range<u64> {
         let stored = self.reader(queue).unexpired();
         if stored.end == 0 {
             return stored;

@@ -18,11 +18,11 @@ use super::queue_order::{QueueOrder, Source, follows_priorities};
 use super::ready_children::ReadyChildren;
 use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
 use super::waiting::Subscription;
+use crate::consume::deploy::{Gate, Judge, Reading, Sieve, Verdict};
 use crate::consume::filter::Filter;
 use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::{PendingOffsets, initial_offset};
 use crate::consume::pull::{ColdRead, PullStatus, QueueSearch, Reach, ScanResult, find, readable_topic};
-use crate::consume::readers::Protocol;
 use crate::consume::retry_queues::{Pair, retry_queue_count};
 use crate::error::{ChildError, Error, LimitReached};
 use crate::limits::{
@@ -34,8 +34,8 @@ use crate::queue::queues::QueueLookup;
 use crate::queue::sources::Obstacle;
 use crate::replica::Replica;
 use crate::state::{
-    LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt, SubscriptionGroup, Topic,
-    short_id,
+    DeferredCommand, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
+    SubscriptionGroup, Topic, short_id,
 };
 
 /// The searches of one round stop at this cost, so that other tasks get their turn.
@@ -56,11 +56,14 @@ pub(super) struct PlanSources {
     pub(super) offsets: Arc<PendingOffsets>,
     pub(super) locks: Arc<QueueLockManager>,
     pub(super) confirmations: Arc<Confirmations>,
+    pub(super) gate: Arc<Gate>,
 }
 
 /// The commands of one round.
 pub(super) struct RoundPlan {
     pub(super) commands: Vec<PopCommand>,
+    /// These go into the same change as the commands that pass their messages (*Invariant 17*).
+    pub(super) deferrals: Vec<DeferredCommand>,
     pub(super) now_ms: i64,
     /// The orderly and retry queues whose leases this round changes. Their receives look again afterwards.
     pub(super) changed: HashSet<PopQueue>,
@@ -70,7 +73,14 @@ pub(super) struct RoundPlan {
 
 impl RoundPlan {
     pub(super) fn new(now_ms: i64, bytes_max: usize) -> Self {
-        Self { commands: Vec::new(), now_ms, changed: HashSet::default(), bytes_left: bytes_max, cost: 0 }
+        Self {
+            commands: Vec::new(),
+            deferrals: Vec::new(),
+            now_ms,
+            changed: HashSet::default(),
+            bytes_left: bytes_max,
+            cost: 0,
+        }
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -98,6 +108,12 @@ impl RoundPlan {
         self.bytes_left = self.bytes_left.saturating_sub(COMMAND_BYTES + names + NUMBER_BYTES * numbers);
         self.commands.push(command);
         self.commands.len() - 1
+    }
+
+    fn defer(&mut self, queue: PopQueue, offsets: Vec<u64>) {
+        let bytes = COMMAND_BYTES + queue.group.len() + queue.topic.len() + NUMBER_BYTES * offsets.len();
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
+        self.deferrals.push(DeferredCommand::Add { queue, offsets });
     }
 }
 
@@ -130,13 +146,28 @@ pub(super) struct SubscriptionPlan<'a> {
     pub(super) looks_again: bool,
     /// True if a search has stopped before the end of its queue without a message.
     pub(super) has_more: bool,
+    /// True if the last receive has had to leave messages that the receives of other consumers may get.
+    pub(super) leaves_messages: bool,
+}
+
+/// The messages that one search looks for.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    offset: u64,
+    max_messages: usize,
+    max_bytes: usize,
+    filter: &'a Filter,
+    sieve: &'a Sieve,
 }
 
 /// One receive while its messages are collected.
 struct Collection<'a> {
     receive: &'a Receive,
+    group: Arc<SubscriptionGroup>,
+    /// The sieves for the queues of the topic, and for those of its retries.
+    sieves: [Option<Sieve>; 2],
+    is_closed: bool,
     terms: LeaseTerms,
-    retries_max: i32,
     messages_left: usize,
     bytes_left: usize,
     planned: Planned,
@@ -164,6 +195,7 @@ impl<'a> SubscriptionPlan<'a> {
             children: None,
             looks_again: false,
             has_more: false,
+            leaves_messages: false,
         }
     }
 
@@ -204,14 +236,14 @@ impl<'a> SubscriptionPlan<'a> {
             queue_id: receive.queue_id,
             is_by_priority: !receive.is_orderly && follows_priorities(&topic, &group, turn),
         };
-        let mut collection = self.begin(receive, group.retry_max_times);
+        let mut collection = self.begin(receive, &group);
         let mut refusal = Ok(());
         self.unreadable = None;
         let first_command = self.round.commands.len();
         for source in order.sources(Some(turn)) {
             let topic = if source.is_retry { retries.as_ref() } else { Some(&topic) };
             let Some(topic) = topic else { continue };
-            if receive.is_probe() && self.has_message(&collection, source) {
+            if receive.is_probe() && self.has_message(&mut collection, source) {
                 return Ok(Some(collection.planned));
             } else if !receive.is_probe() {
                 // A queue that the group cannot begin holds up no other, and is not tried once for each queue.
@@ -231,7 +263,7 @@ impl<'a> SubscriptionPlan<'a> {
             }
         }
         if !receive.is_probe() && (refusal.is_ok() || state.offsets.has_begun(self.group, self.topic)) {
-            sources.offsets.readers.record(Protocol::Pop, self.group, self.topic, receive.wait);
+            sources.offsets.readers.record_pop(self.group, self.topic, receive.wait, &receive.filter);
         }
         if !collection.planned.0.batches.is_empty() {
             return Ok(Some(collection.planned));
@@ -284,7 +316,7 @@ impl<'a> SubscriptionPlan<'a> {
         }
     }
 
-    fn begin<'r>(&self, receive: &'r Receive, retries_max: i32) -> Collection<'r> {
+    fn begin<'r>(&self, receive: &'r Receive, group: &Arc<SubscriptionGroup>) -> Collection<'r> {
         let now_ms = self.round.now_ms;
         let terms = LeaseTerms {
             popped_ms: now_ms,
@@ -298,8 +330,10 @@ impl<'a> SubscriptionPlan<'a> {
         let planned = (Popped { popped_ms: now_ms, ..Popped::default() }, Vec::new());
         Collection {
             receive,
+            group: group.clone(),
+            sieves: [None, None],
+            is_closed: Gate::is_closed(group, || receive.client_id.as_deref()),
             terms,
-            retries_max,
             messages_left: receive.max_messages,
             bytes_left: PULL_BYTES_MAX,
             planned,
@@ -333,16 +367,15 @@ impl<'a> SubscriptionPlan<'a> {
     }
 
     /// Returns true if a receive would probably get a message from this queue.
-    fn has_message(&mut self, collection: &Collection<'_>, source: Source) -> bool {
+    fn has_message(&mut self, collection: &mut Collection<'_>, source: Source) -> bool {
         let (leases, cursor) = self.look_at(source);
         if let Some(leases) = leases.filter(|_| collection.receive.is_orderly) {
-            return self.may_redeliver(collection, source, &leases);
+            return !collection.is_closed && self.may_redeliver(collection, source, &leases);
         }
         let from = cursor
             .unwrap_or(0)
             .max(self.sources.queues.offset_bounds(self.topic_of(source), source.queue_id).0);
-        let found =
-            self.search(collection.receive, source, from, 1, 1, &self.filter_of(collection.receive, source));
+        let found = self.search_new(collection, source, from, 1, 1);
         found.is_some_and(|(found, _)| found.messages > 0 || found.next_offset < found.max_offset)
     }
 
@@ -394,26 +427,26 @@ impl<'a> SubscriptionPlan<'a> {
             self.looks_again = true;
             return Ok(());
         }
-        let filter = self.filter_of(receive, source);
-        let bytes_left = collection.bytes_left;
-        let mut searched = self.search(
-            collection.receive,
-            source,
-            from.max(min),
-            collection.messages_left,
-            bytes_left,
-            &filter,
-        );
+        let Collection { messages_left, bytes_left, .. } = *collection;
+        let mut searched = self.search_new(collection, source, from.max(min), messages_left, bytes_left);
+        let count = searched.as_ref().map_or(0, |(found, _)| found.messages as usize);
+        let reading = Reading {
+            group: &collection.group,
+            topic: &topic.name,
+            queue_id: source.queue_id,
+            filter: &receive.filter,
+        };
+        let mut allowed = self.sources.gate.admit(reading, count).unwrap_or(0);
         let found = searched.as_ref().filter(|_| source.is_retry && collection.terms.ends_with_owner);
-        if let Some(count) =
-            found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)))
-        {
+        let isolated = found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)));
+        if allowed < count || isolated.is_some() {
+            allowed = allowed.min(isolated.unwrap_or(count));
             self.looks_again = true;
             // The search has just read these messages.
-            self.loaded = (count > 0).then_some(source);
-            searched = self.loaded.and_then(|_| {
-                self.search(collection.receive, source, from.max(min), count, bytes_left, &filter)
-            });
+            self.loaded = (allowed > 0).then_some(source);
+            searched = self
+                .loaded
+                .and_then(|_| self.search_new(collection, source, from.max(min), allowed, bytes_left));
         }
         let Some((found, records)) = searched else { return Ok(()) };
         let parsed = records.iter().flat_map(|run| RecordIter::new(run).flatten());
@@ -426,6 +459,9 @@ impl<'a> SubscriptionPlan<'a> {
             return Ok(());
         }
         let queue = self.queue_of(source);
+        if !found.deferred.is_empty() {
+            self.round.defer(queue.clone(), found.deferred);
+        }
         let to = found.next_offset.cast_unsigned();
         let messages: Vec<_> = offsets.iter().map(|offset| (*offset, 0)).collect();
         if receive.is_orderly {
@@ -477,6 +513,7 @@ impl<'a> SubscriptionPlan<'a> {
                 }
                 _ => min,
             };
+            let offset = queues.lane_start(self.group, &topic.name, queue_id).unwrap_or(offset);
             OffsetCommit { group: self.group.to_owned(), topic: topic.name.clone(), queue_id, offset }
         };
         let commits: Vec<_> = new.into_iter().map(first_offset).collect();
@@ -493,6 +530,21 @@ impl<'a> SubscriptionPlan<'a> {
         Ok(self.cursors.get(&source).copied().unwrap_or_default())
     }
 
+    fn sieve_of_redelivery(&self, collection: &Collection<'_>, source: Source) -> Sieve {
+        let Collection { group, receive, .. } = collection;
+        let reading =
+            Reading { group, topic: self.topic, queue_id: source.queue_id, filter: &receive.filter };
+        self.sources.gate.sieve_of_pop(reading, true)
+    }
+
+    /// Returns true if a message in flight has to wait for another consumer, because only that one's filter matches it.
+    fn is_for_others(&self, collection: &Collection<'_>, sieve: &Sieve, record: &[u8]) -> bool {
+        let state = self.sources.replica.state();
+        let judge =
+            Judge { state, group: self.group, filter: &collection.receive.filter, sieve, family: None };
+        !sieve.is_empty() && judge.verdict(record, &mut 0) == Verdict::Wait
+    }
+
     fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
         let Some((first, head)) = leases.messages_from(0).next().filter(|_| leases.is_orderly) else {
             return false;
@@ -502,7 +554,7 @@ impl<'a> SubscriptionPlan<'a> {
             time.is_some_and(|time| leases.have_ended(&time))
         };
         let has_attempts = || {
-            i64::from(head.deliveries) <= i64::from(collection.retries_max.max(0))
+            i64::from(head.deliveries) <= i64::from(collection.group.retry_max_times.max(0))
                 || self.sources.confirmations.may_pardon(&self.queue_of(source), first, head)
         };
         collection.repeats(&head) || have_ended() && has_attempts()
@@ -513,6 +565,7 @@ impl<'a> SubscriptionPlan<'a> {
     fn redeliver(&mut self, collection: &mut Collection<'_>, source: Source, leases: &QueueLeases) {
         let head = leases.messages_from(0).next().filter(|_| self.may_redeliver(collection, source, leases));
         let Some((first, head)) = head else { return };
+        let sieve = self.sieve_of_redelivery(collection, source);
         let queue = self.queue_of(source);
         let is_pardoned = self.sources.confirmations.may_pardon(&queue, first, head);
         let is_free = is_pardoned || collection.repeats(&head);
@@ -527,10 +580,17 @@ impl<'a> SubscriptionPlan<'a> {
         // The offsets whose count of deliveries stays, and those whose count rises.
         let mut by_increase = [Vec::new(), Vec::new()];
         for (offset, terms) in leases.messages_from(0).take(count) {
+            let wanted =
+                Wanted { offset, max_messages: 1, max_bytes: 1, filter: &Filter::All, sieve: Sieve::none() };
             let found = self
-                .search(collection.receive, source, offset, 1, 1, &Filter::All)
+                .search(collection, source, wanted)
                 .filter(|(found, _)| found.messages == 1 && found.next_offset.cast_unsigned() == offset + 1);
             let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
+            if records.iter().any(|record| self.is_for_others(collection, &sieve, record)) {
+                self.leaves_messages = true;
+                self.looks_again = true;
+                break;
+            }
             let earlier = terms.deliveries.saturating_sub((is_free || offset != first).into());
             by_increase[usize::from(earlier == terms.deliveries)].push(offset);
             batch.messages.push((offset, earlier));
@@ -559,16 +619,40 @@ impl<'a> SubscriptionPlan<'a> {
         collection.add(command, batch);
     }
 
-    /// Returns the matching records from an offset on; `None` if no message could be looked at.
-    fn search(
+    /// Like [`Self::search`], for messages that were never popped.
+    fn search_new(
         &mut self,
-        receive: &Receive,
+        collection: &mut Collection<'_>,
         source: Source,
         offset: u64,
         max_messages: usize,
         max_bytes: usize,
-        filter: &Filter,
     ) -> Option<(ScanResult, Vec<LogSlice>)> {
+        let receive = collection.receive;
+        let topic = self.topic_of(source);
+        let reading =
+            Reading { group: &collection.group, topic, queue_id: source.queue_id, filter: &receive.filter };
+        let kept = &mut collection.sieves[usize::from(source.is_retry)];
+        let sieve =
+            kept.take().unwrap_or_else(|| self.sources.gate.sieve_of_pop(reading, receive.is_orderly));
+        let filter = &self.filter_of(receive, source);
+        let found = self.search(
+            collection,
+            source,
+            Wanted { offset, max_messages, max_bytes, filter, sieve: &sieve },
+        );
+        collection.sieves[usize::from(source.is_retry)] = Some(sieve);
+        found
+    }
+
+    /// Returns the matching records from an offset on; `None` if no message could be looked at.
+    fn search(
+        &mut self,
+        collection: &Collection<'_>,
+        source: Source,
+        Wanted { offset, max_messages, max_bytes, filter, sieve }: Wanted<'_>,
+    ) -> Option<(ScanResult, Vec<LogSlice>)> {
+        let receive = collection.receive;
         let store = self.sources.replica.store();
         let is_loaded = self.loaded.take_if(|loaded| *loaded == source).is_some();
         let topic = self.topic_of(source);
@@ -580,8 +664,10 @@ impl<'a> SubscriptionPlan<'a> {
             max_messages,
             max_bytes,
             filter,
+            sieve,
             denied: &receive.denied,
             held_from: match receive.is_orderly || receive.is_lite {
+                _ if collection.is_closed => 0,
                 true => self.sources.replica.state().barriers.held_from(self.group, topic, source.queue_id),
                 false => NEVER,
             },
@@ -611,6 +697,9 @@ impl<'a> SubscriptionPlan<'a> {
             }
         };
         self.round.cost += found.work;
+        let is_for_others =
+            if collection.is_closed { !collection.group.is_paused() } else { !sieve.is_empty() };
+        self.leaves_messages |= found.held_for.is_some() && is_for_others;
         let records = found
             .records(store)
             .filter(|_| matches!(found.status, PullStatus::Found | PullStatus::NoMatchedMessage));

@@ -20,7 +20,7 @@ use crate::error::{Error, LimitReached, NotServing};
 use crate::leader::{Entry, Leadership, LeaseLock, WriteOutcome};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, RECEIVES_PER_LINE_MAX};
 use crate::observe::tasks::Task;
-use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
+use crate::state::{Deferred, LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
 const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
@@ -170,13 +170,13 @@ impl<'a> Rounds<'a> {
                         });
                     }
                     if round.is_full() {
-                        let full = std::mem::replace(&mut round, new_round());
-                        self.write(lock, Purpose::Consumption, full.commands).await?;
+                        let mut full = std::mem::replace(&mut round, new_round());
+                        self.write(lock, Purpose::Consumption, &mut full).await?;
                     }
                 }
             }
         }
-        self.write(lock, Purpose::Consumption, round.commands).await.map(drop)
+        self.write(lock, Purpose::Consumption, &mut round).await.map(drop)
     }
 
     async fn run_round(&mut self, lock: &LeaseLock<'_>, now_ms: i64) {
@@ -192,7 +192,7 @@ impl<'a> Rounds<'a> {
             }
             unfinished.extend(self.plan_next_subscription(&mut round, &mut participants));
         }
-        let outcomes = self.write(lock, purpose, std::mem::take(&mut round.commands)).await;
+        let outcomes = self.write(lock, purpose, &mut round).await;
         // A lite topic has left its list when it was planned, so it returns there even if the round has
         // failed.
         for queue in round.changed.iter().filter(|queue| outcomes.is_ok() || is_child(queue.queue_id)) {
@@ -288,12 +288,17 @@ impl<'a> Rounds<'a> {
             None
         };
         for line in receivers.lines.values_mut() {
+            let mut unserved = Vec::new();
             while let Some(first) = line.pop_front_if(|_| !plan.round.is_full()) {
-                if let Some(unserved) = serve(&mut plan, first) {
-                    line.push_front(unserved);
-                    break;
+                plan.leaves_messages = false;
+                if let Some(waiter) = serve(&mut plan, first) {
+                    unserved.push(waiter);
+                    if !plan.leaves_messages {
+                        break;
+                    }
                 }
             }
+            unserved.into_iter().rev().for_each(|waiter| line.push_front(waiter));
         }
         while let Some(new) = receivers.new.pop_front_if(|_| !plan.round.is_full()) {
             if let Some(unserved) = serve(&mut plan, new) {
@@ -319,10 +324,14 @@ impl<'a> Rounds<'a> {
         &self,
         lock: &LeaseLock<'_>,
         purpose: Purpose,
-        commands: Vec<PopCommand>,
+        round: &mut RoundPlan,
     ) -> Result<Vec<bool>, Error> {
+        let commands = std::mem::take(&mut round.commands);
         let earliest_ms = commands.iter().filter_map(visible_ms).min();
-        let Some(change) = Change::from_commands::<Pops>(commands)? else { return Ok(Vec::new()) };
+        let Some(mut change) = Change::from_commands::<Pops>(commands)? else { return Ok(Vec::new()) };
+        for deferral in &round.deferrals {
+            change = change.with_command::<Deferred>(deferral)?;
+        }
         match lock.write(Entry::Change(purpose, change)).await {
             // Every request of a round can be repeated at the next leader.
             WriteOutcome::Unknown(_) => Err(NotServing::NoLeader.into()),

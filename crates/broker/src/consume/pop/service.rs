@@ -17,6 +17,7 @@ use super::queue_order::{QueueOrder, Source, follows_priorities};
 use super::request::{Popped, Receive};
 use super::rounds::Rounds;
 use super::waiting::{Scope, Subscription, Waiter};
+use crate::consume::deploy::{Gate, Sieve};
 use crate::consume::filter::Filter;
 use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::PendingOffsets;
@@ -59,6 +60,7 @@ pub(crate) struct PopDependencies {
     pub(crate) offsets: Arc<PendingOffsets>,
     pub(crate) locks: Arc<QueueLockManager>,
     pub(crate) traffic: Arc<Traffic>,
+    pub(crate) gate: Arc<Gate>,
 }
 
 impl PopService {
@@ -69,7 +71,7 @@ impl PopService {
         entry_bytes: usize,
         env: &BrokerEnv,
     ) -> Self {
-        let PopDependencies { replica, dynamic_config, retries, queues, offsets, locks, traffic } =
+        let PopDependencies { replica, dynamic_config, retries, queues, offsets, locks, traffic, gate } =
             dependencies;
         let parts = RoundParts {
             clock: GroupClock::new(replica.group().clone()),
@@ -80,6 +82,7 @@ impl PopService {
                 queues,
                 offsets,
                 locks,
+                gate,
                 confirmations: Arc::default(),
             },
             inbox: Arc::default(),
@@ -346,8 +349,9 @@ impl PopService {
                     max_messages,
                     max_bytes,
                     filter: &filter,
+                    sieve: Sieve::none(),
                     denied,
-                    held_from: NEVER,
+                    held_from: if settings.is_ended_lane() { 0 } else { NEVER },
                 };
                 let found = find(&sources.replica, &search, Reach::Disk)?;
                 let found_records = found.records(store).unwrap_or_default();

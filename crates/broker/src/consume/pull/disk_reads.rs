@@ -167,6 +167,7 @@ mod tests {
                 max_messages: 32,
                 max_bytes: 256_000,
                 filter: &Filter::All,
+                sieve: crate::consume::deploy::Sieve::none(),
                 denied: DeniedTopics::none(),
                 held_from: u64::MAX,
             };

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_message::topic::validate_group;
+use raftmq_raft::Purpose;
 use raftmq_store::Arrival;
 use raftmq_world::hash::HashSet;
 use raftmq_world::{Threads, in_current_scope};
@@ -27,11 +28,12 @@ use tokio::time::Instant;
 use super::cold_read::{ColdRead, ColdReader};
 use super::disk_reads::{DiskReadQueue, tolerable_wait};
 use super::holds::{HoldKey, HoldTable, HoldTableFull};
-use super::request::{PullRequest, PullResult, PullValidator, SubscriptionLookup, ValidPull};
+use super::request::{PullRequest, PullResult, PullValidator, ValidPull};
 use super::scan::{PullAction, PullStatus, QueueSearch, Reach, ScanResult, find};
-use crate::consume::filter_cache::FilterCache;
+use crate::consume::deploy::Gate;
 use crate::consume::offsets::PendingOffsets;
 use crate::error::Error;
+use crate::leader::{Entry, Leadership};
 use crate::limits::{
     HELD_PULL_CHECK_INTERVAL, HELD_PULLS_PER_BATCH_MAX, Limits, PULL_COST_PER_TASK_TURN,
     PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_PAUSE_MAX,
@@ -43,7 +45,7 @@ use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
 use crate::queue::stale_offsets::GroupPlace;
 use crate::replica::{ReadRole, Replica};
-use crate::state::{NEVER, SubscriptionGroup};
+use crate::state::{Deferred, DeferredCommand, NEVER, PopQueue, SubscriptionGroup};
 
 /// Pulls that wait for a disk read may exceed the limits on held pulls by this number. This lets consumers with a backlog make
 /// progress even when pulls that wait for new messages have filled the table.
@@ -106,10 +108,10 @@ pub struct PullService {
 }
 
 impl PullService {
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         offsets: Arc<PendingOffsets>,
-        subscriptions: Arc<dyn SubscriptionLookup>,
+        gate: Arc<Gate>,
         dynamic_config: Arc<DynamicConfigStore>,
         traffic: Arc<Traffic>,
         limits: &Limits,
@@ -118,13 +120,7 @@ impl PullService {
         let disk_reads = DiskReadQueue::new(Instant::now(), replica.store().log().end());
         Self {
             cold_reader: ColdReader::new(&replica, threads.clone(), PULL_DISK_THREADS_MAX),
-            validator: PullValidator {
-                replica,
-                subscriptions,
-                filters: FilterCache::default(),
-                dynamic_config,
-                traffic,
-            },
+            validator: PullValidator { replica, gate, dynamic_config, traffic },
             offsets,
             hold_table: Mutex::new(HoldTable::new(limits)),
             wake: Notify::new(),
@@ -136,11 +132,6 @@ impl PullService {
             threads,
             started: Instant::now(),
         }
-    }
-
-    /// Returns the cache of parsed filters, which is used for pull requests that carry their own filter expression.
-    pub fn filters(&self) -> &FilterCache {
-        &self.validator.filters
     }
 
     pub fn held_count(&self) -> usize {
@@ -214,8 +205,10 @@ impl PullService {
         };
         let work = found.work;
         let should_hold = may_hold && found.should_hold(valid_pull.offset, reader);
-        if should_hold && found.is_held_back {
-            self.answer_after_pause(waiter(), valid_pull, hold);
+        if reader == ReadRole::Leader && !found.deferred.is_empty() {
+            self.defer_and_answer(HeldPull::new(waiter(), valid_pull, deadline_ms()), found);
+        } else if let Some(pause) = found.held_for.filter(|_| should_hold) {
+            self.answer_after_pause(waiter(), valid_pull, hold.min(pause));
         } else if should_hold {
             self.hold_or_answer(HeldPull::new(waiter(), valid_pull, deadline_ms()));
         } else if may_hold
@@ -229,9 +222,9 @@ impl PullService {
         Ok((PullOutcome::Held, work))
     }
 
-    /// Adds a pull to the table of held pulls and returns its id. The first held pull wakes the task that watches the
-    /// deadlines.
-    fn hold(&self, key: &HoldKey<'_>, held: HeldPull) -> Result<u64, (HoldTableFull, HeldPull)> {
+    /// Adds a pull to the table of held pulls and returns its id, or the pull itself if the table is full. The first held
+    /// pull wakes the task that watches the deadlines.
+    fn hold(&self, key: &HoldKey<'_>, held: HeldPull) -> Result<u64, Box<HeldPull>> {
         let mut hold_table = self.hold_table.lock();
         let outcome = hold_table.hold(key, held);
         let is_first = hold_table.len() == 1;
@@ -239,11 +232,11 @@ impl PullService {
         if is_first {
             self.wake.notify_one();
         }
-        outcome
+        outcome.map_err(|(HoldTableFull, held)| Box::new(held))
     }
 
     /// Delays an answer after which the client pulls again at once: a follower's redirect to the leader, or the empty answer
-    /// to an orderly consumer that waits at a barrier. Without the pause, that client would ask again and again.
+    /// to a consumer that is held back. Without the pause, that client would ask again and again.
     fn answer_after_pause(&self, waiter: Box<dyn PullResponder>, valid_pull: ValidPull, hold: Duration) {
         let until_ms = self.now_ms() + hold.min(PULL_PAUSE_MAX).as_millis() as u64;
         let topic = valid_pull.topic.clone();
@@ -269,8 +262,30 @@ impl PullService {
                     hold_table.take(id);
                 }
             }
-            Err((_, held)) => drop(self.answer_and_flush(held)),
+            Err(held) => drop(self.answer_and_flush(*held)),
         }
+    }
+
+    /// Answers a pull once the log has the messages that its search has deferred.
+    fn defer_and_answer(self: &Arc<Self>, held: HeldPull, mut found: ScanResult) {
+        let pulls = self.clone();
+        raftmq_world::spawn(async move {
+            let ValidPull { group, topic, queue_id, .. } = &held.valid_pull;
+            let queue = PopQueue::new(&group.name, &topic.name, *queue_id);
+            let command = DeferredCommand::Add { queue, offsets: std::mem::take(&mut found.deferred) };
+            let replica = pulls.validator.replica.clone();
+            let write = async move {
+                let entry = Entry::command::<Deferred>(Purpose::Consumption, &command)?;
+                Leadership::current(&replica)?.write(entry).in_time().await
+            };
+            match write.await {
+                Ok(_) => {
+                    let result = pulls.validator.answer(&held.valid_pull, &found, ReadRole::Leader);
+                    held.answer(result).flush();
+                }
+                Err(error) => held.refuse(error).flush(),
+            }
+        });
     }
 
     /// Holds a pull until its messages are read from the disk or the archive. Pauses delay a read from the disk by
@@ -291,7 +306,7 @@ impl PullService {
         match (self.hold(&key, held), archived) {
             (Ok(id), Some(read)) => return self.read_from_archive(id, read),
             (Ok(id), None) => self.disk_reads.lock().push(id, Instant::now() + wait_max),
-            (Err((_, held)), _) => {
+            (Err(held), _) => {
                 let found = ScanResult::repeat_pull(held.valid_pull.offset);
                 let result = self.validator.answer(&held.valid_pull, &found, ReadRole::Leader);
                 return held.answer(PullResult { action: PullAction::RetryLater, ..result }).flush();
@@ -387,6 +402,10 @@ impl PullService {
         let place = self.place_of(valid_pull);
         let GroupPlace { group, topic, queue_id, .. } = place;
         let offset = self.restart_of(valid_pull).unwrap_or_else(|| place.offset_to_commit(offset));
+        // An ended lane gets no new offsets, which would count as a lag for good.
+        if valid_pull.group.is_ended_lane() && self.offsets.get(group, topic, queue_id).is_none() {
+            return Ok(());
+        }
         if self.offsets.get(group, topic, queue_id).is_none_or(|committed| committed < offset) {
             if !self.validator.replica.is_device_group(group) {
                 validate_group(group)?;
@@ -418,7 +437,9 @@ impl PullService {
         if !place.replica.state().removals.recent.has(place.topic) {
             return None;
         }
-        let client_id = self.validator.subscriptions.broadcaster_id(place.group, connection)?;
+        let subscriptions = &self.validator.gate.subscriptions;
+        subscriptions.audience(place.group, None).filter(|audience| audience.is_broadcasting())?;
+        let client_id = subscriptions.client_id(place.group, connection)?;
         place.restart_of_broadcaster(connection, &client_id, valid_pull.offset.try_into().ok()?)
     }
 
@@ -450,9 +471,26 @@ impl PullService {
     }
 
     fn find_messages(&self, valid_pull: &ValidPull, reach: Reach) -> Result<ScanResult, Obstacle> {
+        self.find_unless(valid_pull, reach, |_| false)
+    }
+
+    /// Searches for the messages of a pull within its rate limit. A result that `is_useless` does not count for that limit.
+    fn find_unless(
+        &self,
+        valid_pull: &ValidPull,
+        reach: Reach,
+        is_useless: impl Fn(&ScanResult) -> bool,
+    ) -> Result<ScanResult, Obstacle> {
         let started = Instant::now();
+        let replica = &self.validator.replica;
         let search = QueueSearch { held_from: self.held_from(valid_pull), ..valid_pull.search() };
-        let mut found = find(&self.validator.replica, &search, reach)?;
+        let mut found = find(replica, &search, reach)?;
+        let count = if is_useless(&found) { 0 } else { found.messages as usize };
+        match self.validator.gate.admit(valid_pull.reading(), count) {
+            Ok(allowed) if allowed == count => {}
+            Ok(max_messages) => found = find(replica, &QueueSearch { max_messages, ..search }, reach)?,
+            Err(time) => found = found.held_back(valid_pull.offset, time),
+        }
         if found.status == PullStatus::OffsetOverflowBadly
             && let Some(offset) = self.place_of(valid_pull).restart_beyond_end()
         {
@@ -461,15 +499,15 @@ impl PullService {
         Ok(ScanResult { elapsed: started.elapsed(), ..found })
     }
 
-    /// Returns the physical offset from which a pull has to wait at a barrier. A consumer that pulls in order has a lock.
-    fn held_from(&self, ValidPull { group, topic, queue_id, .. }: &ValidPull) -> u64 {
-        let state = self.validator.replica.state();
-        let from = state.barriers.held_from(&group.name, &topic.name, *queue_id);
-        let is_orderly = || {
-            group.consume_message_orderly
-                || state.locks.locked_until_ms(&group.name, &topic.name, *queue_id).is_some()
-        };
-        if from < NEVER && is_orderly() { from } else { NEVER }
+    /// Returns the physical offset from which a pull has to wait.
+    fn held_from(&self, valid_pull: &ValidPull) -> u64 {
+        let ValidPull { group, topic, queue_id, connection, .. } = valid_pull;
+        let gate = &self.validator.gate;
+        if Gate::is_closed(group, || gate.subscriptions.client_id(&group.name, *connection)) {
+            return 0;
+        }
+        let from = self.validator.replica.state().barriers.held_from(&group.name, &topic.name, *queue_id);
+        if from < NEVER && gate.pulls_in_order(valid_pull.reading()) { from } else { NEVER }
     }
 
     /// Returns the monotonic time since `self.started`, which is the time base of the deadlines.
@@ -505,7 +543,7 @@ impl PullService {
             // `hold` releases the lock of `hold_table` before it returns, so the pull is not answered under that lock.
             let id = match self.hold(&key, held) {
                 Ok(id) => id,
-                Err((_, held)) => return work + self.answer_without_hold(held),
+                Err(held) => return work + self.answer_without_hold(*held),
             };
             // Check again, to avoid a lost wake-up: a message may have arrived just before the pull entered the table.
             // `messages_arrived` locks `hold_table` after the queue has grown, so either it finds the pull, or the new max offset
@@ -730,15 +768,22 @@ impl PullService {
             Err(obstacle) => return RecheckResult::Answered(held.refuse(obstacle.into())),
         };
         *work += found.work;
+        if reader == ReadRole::Leader && !found.deferred.is_empty() {
+            self.defer_and_answer(held, found);
+            return RecheckResult::Released;
+        }
         // If the filter rejected everything up to the end of the queue, the pull keeps waiting from there. If the search stopped
         // before the end, the pull is answered below, and the client's next pull continues the search.
         let reached_end = found.next_offset >= found.max_offset;
-        if found.status == PullStatus::NoMatchedMessage && reached_end {
+        if found.status == PullStatus::NoMatchedMessage && reached_end && found.deferred.is_empty() {
             held.valid_pull.offset = found.next_offset;
             return RecheckResult::NoMessages(held);
         }
-        if found.should_hold(held.valid_pull.offset, reader) && !found.is_held_back {
-            return RecheckResult::NoMessages(held);
+        if found.should_hold(held.valid_pull.offset, reader) {
+            let Some(pause) = found.held_for else { return RecheckResult::NoMessages(held) };
+            let time_left = Duration::from_millis(held.deadline_ms.saturating_sub(self.now_ms()));
+            self.answer_after_pause(held.waiter, held.valid_pull, pause.min(time_left));
+            return RecheckResult::Released;
         }
         let result = self.validator.answer(&held.valid_pull, &found, reader);
         RecheckResult::Answered(held.answer(result))
@@ -783,10 +828,13 @@ impl PullService {
         let reader = self.revalidate(held)?;
         let found = match self.find_reset(held.waiter.connection(), &held.valid_pull, reader) {
             Some(found) => found,
-            None => match self.find_messages(&held.valid_pull, Reach::Memory) {
-                Err(obstacle) if obstacle.is_cold() => ScanResult::repeat_pull(held.valid_pull.offset),
-                other => other?,
-            },
+            // The client repeats a pull that defers messages, because this answer cannot wait for the log.
+            None => {
+                match self.find_unless(&held.valid_pull, Reach::Memory, |found| !found.deferred.is_empty()) {
+                    Err(obstacle) if obstacle.is_cold() => ScanResult::repeat_pull(held.valid_pull.offset),
+                    other => other?,
+                }
+            }
         };
         Ok((self.validator.answer(&held.valid_pull, &found, reader), found.work))
     }

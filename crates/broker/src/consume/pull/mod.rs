@@ -19,6 +19,6 @@ mod scan;
 pub(crate) use cold_read::{ColdRead, ColdReader};
 pub use long_polling::{PullOutcome, PullResponder, PullService};
 pub(crate) use request::readable_topic;
-pub use request::{PullFilter, PullRequest, PullResult, SubscriptionLookup};
+pub use request::{PullFilter, PullRequest, PullResult};
 pub use scan::{PullAction, PullStatus};
 pub(crate) use scan::{QueueSearch, Reach, ScanResult, find};

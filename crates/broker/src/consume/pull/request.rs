@@ -11,9 +11,9 @@ use raftmq_message::topic::is_system_group;
 use raftmq_store::LogSlice;
 
 use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult};
-use crate::clients::{ClientRegistry, Connection, TopicFilter};
+use crate::clients::Audience;
+use crate::consume::deploy::{Gate, Reading, Sieve};
 use crate::consume::filter::{Filter, FilterError};
-use crate::consume::filter_cache::FilterCache;
 use crate::error::{ChildError, Error};
 use crate::limits::PULL_BYTES_MAX;
 use crate::metadata::dynamic_config::DynamicConfigStore;
@@ -22,24 +22,6 @@ use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::queue::denied_topics::DeniedTopics;
 use crate::replica::{ReadRole, Replica};
 use crate::state::{NEVER, SubscriptionGroup, Topic};
-
-/// The subscriptions of consumer groups, as their members have registered them.
-pub trait SubscriptionLookup: Send + Sync {
-    /// Returns a group's filter for a topic; `None` if the group has no members.
-    fn topic_filter(&self, group: &str, topic: &str) -> Option<TopicFilter>;
-    /// Returns the client id of a broadcasting consumer group's member on this connection.
-    fn broadcaster_id(&self, group: &str, connection: u64) -> Option<String>;
-}
-
-impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
-    fn topic_filter(&self, group: &str, topic: &str) -> Option<TopicFilter> {
-        self.topic_filter(group, topic)
-    }
-
-    fn broadcaster_id(&self, group: &str, connection: u64) -> Option<String> {
-        self.broadcaster_id(group, connection)
-    }
-}
 
 /// A pull request.
 #[derive(Clone, Debug)]
@@ -64,10 +46,10 @@ pub struct PullRequest<'a> {
     pub hold: Duration,
 }
 
-/// The filter of a pull: that of the group's subscription, or one in the request.
+/// The filter of a pull: that of its consumer's subscription, or one in the request.
 #[derive(Clone, Copy, Debug)]
 pub enum PullFilter<'a> {
-    /// The filter from the group's subscription to the topic.
+    /// The filter from the consumer's subscription to the topic.
     Subscription {
         /// The version of the subscription that the client uses. The broker's version must not be older.
         version: i64,
@@ -112,10 +94,13 @@ pub(super) struct ValidPull {
     pub(super) group: Arc<SubscriptionGroup>,
     pub(super) topic: Arc<Topic>,
     pub(super) queue_id: u32,
+    pub(super) connection: u64,
     pub(super) offset: i64,
     pub(super) max_messages: usize,
     pub(super) max_bytes: usize,
     pub(super) filter: Filter,
+    /// `None` if the sieve is empty, as it is for most pulls.
+    pub(super) sieve: Option<Box<Sieve>>,
     denied: DeniedTopics,
     /// The version of the subscription that the client uses; `None` if the request contains the filter.
     pub(super) version: Option<i64>,
@@ -132,9 +117,14 @@ impl ValidPull {
             max_messages,
             max_bytes,
             filter,
+            sieve: self.sieve.as_deref().unwrap_or(Sieve::none()),
             denied,
             held_from: NEVER,
         }
+    }
+
+    pub(super) fn reading(&self) -> Reading<'_> {
+        Reading { group: &self.group, topic: &self.topic.name, queue_id: self.queue_id, filter: &self.filter }
     }
 }
 
@@ -161,8 +151,7 @@ pub(crate) fn readable_topic(
 /// Checks the permissions of pulls, and looks up their filters.
 pub(super) struct PullValidator {
     pub(super) replica: Arc<Replica>,
-    pub(super) subscriptions: Arc<dyn SubscriptionLookup>,
-    pub(super) filters: FilterCache,
+    pub(super) gate: Arc<Gate>,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) traffic: Arc<Traffic>,
 }
@@ -187,11 +176,14 @@ impl PullValidator {
 
     pub(super) fn validate(&self, pull: &PullRequest<'_>) -> Result<ValidPull, Error> {
         let group = pull.group.clone();
+        let mut audience = self.gate.subscriptions.audience(&group.name, Some(pull.connection));
         let (topic, queue_id, filter) =
             self.check_permissions(&group, pull.topic, pull.queue_id, || match pull.filter {
-                PullFilter::Subscription { version } => self.subscription_filter(&group, pull.topic, version),
+                PullFilter::Subscription { version } => {
+                    self.subscription_filter(&group, pull.topic, version, &mut audience)
+                }
                 PullFilter::Expression { expression, expression_type } => {
-                    Ok(self.filters.parse(expression, expression_type)?)
+                    Ok(self.gate.filters.parse(expression, expression_type)?)
                 }
             })?;
         let (reader, read) = self.replica.counted_names(&group.name, pull.topic);
@@ -206,10 +198,13 @@ impl PullValidator {
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
         let messages_max = self.dynamic_config.current().pull_messages_max();
+        let reading = Reading { group: &group, topic: pull.topic, queue_id, filter: &filter };
         Ok(ValidPull {
+            sieve: self.sieve_of(reading, audience.as_ref()),
             group,
             topic,
             queue_id,
+            connection: pull.connection,
             offset: pull.offset,
             max_messages: usize::try_from(pull.max_messages).unwrap_or(0).clamp(1, messages_max),
             max_bytes: max_bytes.map_or(PULL_BYTES_MAX, |bytes| bytes.min(PULL_BYTES_MAX)),
@@ -230,13 +225,19 @@ impl PullValidator {
         // The cast cannot overflow, because queue ids have at most 31 bits.
         let name = &valid_pull.topic.name;
         let queue_id = valid_pull.queue_id as i32;
+        let mut audience = self.gate.subscriptions.audience(&group.name, Some(valid_pull.connection));
         let (topic, _, filter) =
             self.check_permissions(&group, name, queue_id, || match valid_pull.version {
-                Some(version) => self.subscription_filter(&group, name, version),
+                Some(version) => self.subscription_filter(&group, name, version, &mut audience),
                 None => Ok(valid_pull.filter.clone()),
             })?;
         (valid_pull.group, valid_pull.topic, valid_pull.filter) = (group, topic, filter);
+        valid_pull.sieve = self.sieve_of(valid_pull.reading(), audience.as_ref());
         Ok(reader)
+    }
+
+    fn sieve_of(&self, reading: Reading<'_>, audience: Option<&Audience>) -> Option<Box<Sieve>> {
+        Some(self.gate.sieve_of_pull(reading, audience)).filter(|sieve| !sieve.is_empty()).map(Box::new)
     }
 
     /// Checks the permissions, the topic and the queue in the same order as RocketMQ, so that clients get the same error.
@@ -257,28 +258,47 @@ impl PullValidator {
         Ok((topic, queue.ok_or_else(none)?, filter()?.for_reader(&group.name, name)))
     }
 
-    /// Returns the filter of the group's subscription to a topic. Fails if `version`, the client's version of the subscription,
-    /// is newer than the one that the broker knows.
+    /// Returns the filter of the consumer's subscription to a topic. Fails if `version`, the client's version of the
+    /// subscription, is newer than the one that the broker knows. A consumer that has not registered over this connection is
+    /// recognized by that version, and entered in `audience`.
     fn subscription_filter(
         &self,
         group: &SubscriptionGroup,
         topic: &str,
         version: i64,
+        audience: &mut Option<Audience>,
     ) -> Result<Filter, Error> {
-        let topic_filter = self.subscriptions.topic_filter(&group.name, topic).ok_or(Error::NoMembers)?;
-        if topic_filter.is_broadcasting && !group.consume_broadcast_enable {
+        let audience = audience.as_mut().ok_or(Error::NoMembers)?;
+        if audience.is_broadcasting() && !group.consume_broadcast_enable {
             return Err(Error::BroadcastForbidden(group.name.clone()));
         }
-        let (latest, filter) = topic_filter.subscription.ok_or(Error::NoSubscription)?;
-        if latest < version {
+        let is_guessed = audience.own.is_none();
+        if is_guessed {
+            audience.own = self.gate.subscriptions.subscriber(&group.name, topic, version);
+        }
+        let Some((known, subscription)) = audience.own.as_ref().and_then(|own| own.get(topic)) else {
+            return Err(if audience.subscribes_to(topic) {
+                Error::SubscriptionNotLatest
+            } else {
+                Error::NoSubscription
+            });
+        };
+        // Clients drop the messages that their own filter rejects, so a wrong guess would lose them.
+        if known < version || is_guessed && known != version && self.gate.is_contested(&group.name, audience)
+        {
             return Err(Error::SubscriptionNotLatest);
         }
-        filter.map_err(FilterError::into)
+        subscription.filter.clone().map_err(FilterError::into)
     }
 
-    /// The leader serves the queues that take no more sends, because it has to know who is still reading them.
+    /// The leader serves the queues that take no more sends, because it has to know who is still reading them. It also
+    /// serves the consumer groups whose deliveries it has to count.
     fn suggested_reader(&self, ValidPull { group, topic, queue_id, .. }: &ValidPull) -> u64 {
-        if *queue_id < topic.sent_queues() { self.replica.preferred_broker_id(group) } else { 0 }
+        let is_counted = || group.rate_limit().is_some() || group.draining().next().is_some();
+        match self.replica.preferred_broker_id(group) {
+            follower @ 1.. if *queue_id < topic.sent_queues() && !is_counted() => follower,
+            _ => 0,
+        }
     }
 
     /// Creates the answer from the result of a search.
@@ -297,11 +317,17 @@ impl PullValidator {
             records: Vec::new(),
             light_queue: None,
         };
-        if reader == ReadRole::Follower && result.action == PullAction::OffsetMoved {
-            // The offset may be outside the queue only because this follower lags behind. The client repeats the pull
-            // at the leader, which knows the real bounds of the queue.
+        if reader == ReadRole::Follower
+            && (result.action == PullAction::OffsetMoved || !found.deferred.is_empty())
+        {
+            // The client repeats the pull at the leader. Only the leader can defer messages, and the offset may be outside
+            // the queue only because this follower lags behind.
             result.action = PullAction::RetryImmediately;
             (result.next_offset, result.suggested_reader) = (valid_pull.offset, 0);
+        } else if !found.deferred.is_empty() {
+            // Invariant 17: the caller takes the deferred offsets out of `found` once the log has them.
+            result.action = PullAction::RetryImmediately;
+            result.next_offset = valid_pull.offset;
         } else if found.status == PullStatus::Found {
             match found.records(self.replica.store()) {
                 Some(records) => {

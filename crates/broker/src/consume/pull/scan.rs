@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use raftmq_store::{LogSlice, Store};
 
-use crate::consume::filter::{Filter, TagsCodeMatch};
-use crate::limits::PULL_COST_MAX;
+use crate::consume::deploy::{Judge, Sieve, Verdict};
+use crate::consume::filter::Filter;
+use crate::limits::{PULL_COST_MAX, PULL_PAUSE_MAX};
 use crate::queue::archived::{ArchiveView, archived_slice};
 use crate::queue::child_reader::ChildReader;
 use crate::queue::denied_topics::{DeniedTopics, TopicCheck};
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::is_retry_queue;
 use crate::queue::sources::{
     ArchiveSource, ChildConsumer, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
@@ -18,6 +20,8 @@ use crate::replica::{ReadRole, Replica};
 
 /// A scan makes room for this many runs of records at once, which is enough for most pulls.
 const RESERVED_RUNS_MAX: usize = 64;
+/// One scan defers at most this many messages, whose offsets then fit into a command.
+const DEFERRED_PER_SCAN_MAX: usize = 1024;
 
 /// Says what a search may wait for. It never waits for the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +51,10 @@ pub(crate) struct QueueSearch<'a> {
     pub(crate) max_messages: usize,
     pub(crate) max_bytes: usize,
     pub(crate) filter: &'a Filter,
+    pub(crate) sieve: &'a Sieve,
     pub(crate) denied: &'a DeniedTopics,
-    /// The search stops before a message with this physical offset or a higher one, for which an orderly consumer has to wait.
+    /// The search stops before a message with this physical offset or a higher one. An orderly consumer waits there for a
+    /// barrier, and a paused consumer waits at 0.
     pub(crate) held_from: u64,
 }
 
@@ -120,8 +126,11 @@ pub(crate) struct ScanResult {
     pub(crate) work: usize,
     /// The duration of the search; zero until the caller sets it.
     pub(crate) elapsed: Duration,
-    /// True if the search has stopped at [`QueueSearch::held_from`].
-    pub(crate) is_held_back: bool,
+    /// Set if the search has stopped at a message for which the reader has to wait. It is the time after which the reader
+    /// should look again.
+    pub(crate) held_for: Option<Duration>,
+    /// The offsets that have to be recorded as deferred before the reader learns of `next_offset`.
+    pub(crate) deferred: Vec<u64>,
 }
 
 impl ScanResult {
@@ -136,8 +145,15 @@ impl ScanResult {
             messages: 0,
             work: 0,
             elapsed: Duration::ZERO,
-            is_held_back: false,
+            held_for: None,
+            deferred: Vec::new(),
         }
+    }
+
+    /// Returns the result for a reader that gets nothing from an offset on for some time, instead of this one.
+    pub(crate) fn held_back(&self, offset: i64, time: Duration) -> Self {
+        let empty = Self::empty(PullStatus::OffsetOverflowOne, offset, self.min_offset, self.max_offset);
+        Self { held_for: Some(time), work: self.work, ..empty }
     }
 
     /// Returns the messages; `None` if they have left the log since the search.
@@ -183,6 +199,7 @@ impl ScanResult {
 /// The first message of the search cannot be read now.
 fn scan(
     search: &QueueSearch<'_>,
+    judge: Judge<'_>,
     offsets: Range<u64>,
     source: &mut impl MessageSource,
 ) -> Result<ScanResult, Obstacle> {
@@ -204,14 +221,14 @@ fn scan(
         return Ok(empty(PullStatus::OffsetOverflowBadly, max));
     }
     let mut found = empty(PullStatus::NoMatchedMessage, requested_offset);
-    if let Err(obstacle) = collect_messages(search, source, &mut found)
+    if let Err(obstacle) = collect_messages(search, judge, source, &mut found)
         && found.next_offset == requested_offset
     {
         return Err(obstacle);
     }
     if found.messages > 0 {
         found.status = PullStatus::Found;
-    } else if found.next_offset == requested_offset && found.is_held_back {
+    } else if found.next_offset == requested_offset && found.held_for.is_some() {
         found.status = PullStatus::OffsetOverflowOne;
     } else if found.next_offset == requested_offset {
         // Messages at the start of the queue expired after its offsets were read.
@@ -227,10 +244,11 @@ fn scan(
 /// A message cannot be read now. `found` has the messages before it.
 fn collect_messages(
     search: &QueueSearch<'_>,
+    judge: Judge<'_>,
     source: &mut impl MessageSource,
     found: &mut ScanResult,
 ) -> Result<(), Obstacle> {
-    let is_all_wanted = matches!(search.filter, Filter::All);
+    let is_all_wanted = judge.takes_all();
     let mut bytes = 0;
     found.taken.runs.reserve(search.max_messages.min(RESERVED_RUNS_MAX));
     while (found.messages as usize) < search.max_messages && found.next_offset < found.max_offset {
@@ -244,22 +262,32 @@ fn collect_messages(
             let size = unit.size as usize;
             let is_full = found.messages as usize >= search.max_messages
                 || found.messages > 0 && bytes + size > search.max_bytes;
-            found.is_held_back = unit.physical_offset >= search.held_from;
-            if is_full || found.is_held_back || found.work >= PULL_COST_MAX {
+            if is_full || found.work >= PULL_COST_MAX {
                 return Ok(());
             }
             let offset = found.next_offset.cast_unsigned();
-            let is_wanted =
-                match source.tags_code(offset, unit)?.map(|code| search.filter.match_tags_code(code)) {
-                    Some(TagsCodeMatch::Yes) => true,
-                    Some(TagsCodeMatch::No) | None => false,
-                    Some(TagsCodeMatch::Maybe) => source
+            let verdict = match unit.physical_offset < search.held_from {
+                false => Verdict::Wait,
+                true => match source.tags_code(offset, unit)?.map(|code| judge.verdict_by_code(code)) {
+                    None => Verdict::Pass,
+                    Some(Some(verdict)) => verdict,
+                    Some(None) => source
                         .record(offset, unit)?
-                        .is_some_and(|record| search.filter.matches(&record, &mut found.work)),
-                };
-            if is_wanted && source.take(offset, unit, &mut found.taken)? {
-                bytes += size;
-                found.messages += 1;
+                        .map_or(Verdict::Pass, |record| judge.verdict(&record, &mut found.work)),
+                },
+            };
+            match verdict {
+                Verdict::Take if source.take(offset, unit, &mut found.taken)? => {
+                    bytes += size;
+                    found.messages += 1;
+                }
+                Verdict::Take | Verdict::Pass => {}
+                Verdict::Defer if found.deferred.len() == DEFERRED_PER_SCAN_MAX => return Ok(()),
+                Verdict::Defer => found.deferred.push(offset),
+                Verdict::Wait => {
+                    found.held_for = Some(PULL_PAUSE_MAX);
+                    return Ok(());
+                }
             }
             found.next_offset += 1;
             found.work += source.message_cost();
@@ -274,13 +302,40 @@ pub(crate) fn find(
     search: &QueueSearch<'_>,
     reach: Reach,
 ) -> Result<ScanResult, Obstacle> {
+    let state = replica.state();
+    loop {
+        let version = state.lanes.version();
+        let family = state.lanes.family_of(search.group).filter(|_| !is_retry_queue(search.topic));
+        let QueueSearch { group, filter, sieve, .. } = *search;
+        let judge = Judge { state, group, filter, sieve, family: family.as_deref() };
+        let found = find_in_queue(replica, search, judge, reach);
+        // The search may have met messages that are newer than the rules which it has used.
+        if state.lanes.version() == version {
+            return found;
+        }
+    }
+}
+
+fn find_in_queue(
+    replica: &Replica,
+    search: &QueueSearch<'_>,
+    judge: Judge<'_>,
+    reach: Reach,
+) -> Result<ScanResult, Obstacle> {
     let store = replica.store();
     let Some(queue) = store.queue(search.topic, search.queue_id) else {
-        return find_in_child(replica, search, reach);
+        // The base group keeps all messages of its light queues.
+        let is_lane = judge.family.is_some_and(|family| family.base != search.group);
+        let search = QueueSearch { held_from: if is_lane { 0 } else { search.held_from }, ..*search };
+        return find_in_child(replica, &search, Judge { family: None, ..judge }, reach);
     };
     let pages = LogPages::new(store, reach.may_block());
-    let local =
-        scan(search, queue.min_offset()..queue.max_offset(), &mut QueueSource { pages, queue: &queue });
+    let local = scan(
+        search,
+        judge,
+        queue.min_offset()..queue.max_offset(),
+        &mut QueueSource { pages, queue: &queue },
+    );
     let reader = QueueReader::new(replica, search.topic, search.queue_id);
     // The bounds are read after the search, which passes over messages that leave the log meanwhile.
     let Some((archived, end)) = replica.archive().is_expected().then(|| reader.archived()).flatten() else {
@@ -290,10 +345,15 @@ pub(crate) fn find(
     if search.offset >= end.cast_signed() {
         return local.map(|found| ScanResult { min_offset: first.cast_signed(), ..found });
     }
-    find_in_archive(search, first..reader.unexpired().end, ArchiveSource::new(&archived, end), reach)
+    find_in_archive(search, judge, first..reader.unexpired().end, ArchiveSource::new(&archived, end), reach)
 }
 
-fn find_in_child(replica: &Replica, search: &QueueSearch<'_>, reach: Reach) -> Result<ScanResult, Obstacle> {
+fn find_in_child(
+    replica: &Replica,
+    search: &QueueSearch<'_>,
+    judge: Judge<'_>,
+    reach: Reach,
+) -> Result<ScanResult, Obstacle> {
     let store = replica.store();
     loop {
         let log_start = store.expired_end();
@@ -311,11 +371,11 @@ fn find_in_child(replica: &Replica, search: &QueueSearch<'_>, reach: Reach) -> R
             {
                 let source =
                     ArchiveSource::of_child(&archived.queue, first_local, ArchiveView::of(replica), consumer);
-                return find_in_archive(search, offsets, source, reach);
+                return find_in_archive(search, judge, offsets, source, reach);
             }
         }
         let pages = LogPages::new(store, reach.may_block());
-        let found = scan(search, offsets, &mut ChildSource::new(pages, child.local(), consumer));
+        let found = scan(search, judge, offsets, &mut ChildSource::new(pages, child.local(), consumer));
         // The scan passes over messages that leave the log meanwhile, although the archive may have them.
         if store.expired_end() == log_start {
             return found;
@@ -325,14 +385,16 @@ fn find_in_child(replica: &Replica, search: &QueueSearch<'_>, reach: Reach) -> R
 
 fn find_in_archive(
     search: &QueueSearch<'_>,
+    judge: Judge<'_>,
     offsets: Range<u64>,
     mut source: ArchiveSource<'_>,
     reach: Reach,
 ) -> Result<ScanResult, Obstacle> {
     if reach == Reach::Loading {
-        return scan(&QueueSearch { max_messages: 1, filter: &Filter::All, ..*search }, offsets, &mut source);
+        let judge = Judge { filter: &Filter::All, sieve: Sieve::none(), family: None, ..judge };
+        return scan(&QueueSearch { max_messages: 1, ..*search }, judge, offsets, &mut source);
     }
-    let found = scan(search, offsets, &mut source)?;
+    let found = scan(search, judge, offsets, &mut source)?;
     let has_scanned = matches!(found.status, PullStatus::Found | PullStatus::NoMatchedMessage);
     // A search for one byte only asks whether there is a message.
     if has_scanned && search.max_bytes > 1 {
@@ -360,9 +422,21 @@ mod tests {
             max_messages: 32,
             max_bytes: 1000,
             filter: &Filter::All,
+            sieve: Sieve::none(),
             denied: DeniedTopics::none(),
             held_from: u64::MAX,
         }
+    }
+
+    fn scan(
+        search: &QueueSearch<'_>,
+        offsets: Range<u64>,
+        source: &mut impl MessageSource,
+    ) -> Result<ScanResult, Obstacle> {
+        let state = crate::state::State::default();
+        let judge =
+            Judge { state: &state, group: "g", filter: search.filter, sieve: search.sieve, family: None };
+        super::scan(search, judge, offsets, source)
     }
 
     /// Returns the tag of the test message at queue offset `at`. The tags "Aa" and "BB" have the same hash code.
@@ -467,7 +541,7 @@ mod tests {
     fn search_stops_before_the_messages_that_are_held_back() {
         let pull = |offset| {
             let found = scan_test_queue(&QueueSearch { held_from: 2000, ..search(offset) });
-            (found.client_action(offset), found.next_offset, found.is_held_back)
+            (found.client_action(offset), found.next_offset, found.held_for.is_some())
         };
         assert_eq!([2, 4].map(pull), [(PullAction::Found, 4, true), (PullAction::NotFound, 4, true)]);
     }

@@ -18,7 +18,6 @@ use tempfile::TempDir;
 
 use super::ledger::{Message, Observation};
 use super::{DEAD_LETTERS, DISPATCHED, GROUP, PARENT, QUEUES, RETRIES, Step, TOPICS};
-use crate::clients::Connection;
 use crate::env::BrokerEnv;
 use crate::leader::Leadership;
 use crate::metadata::dynamic_config::{DynamicConfig, RetentionSettings};
@@ -26,6 +25,7 @@ use crate::queue::child_reader::ChildReader;
 use crate::queue::reader::QueueReader;
 use crate::retain::retention::{ExpiryPreview, ScanHistory};
 use crate::state::*;
+use crate::tests::NoConnection;
 use crate::{Broker, BrokerSettings, Limits, Replica};
 
 pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
@@ -45,22 +45,6 @@ impl Clock for SteppedClock {
 
     fn monotonic(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::SeqCst))
-    }
-}
-
-enum NoConnection {}
-
-impl Connection for NoConnection {
-    fn id(&self) -> u64 {
-        match *self {}
-    }
-
-    fn address(&self) -> SocketAddr {
-        match *self {}
-    }
-
-    fn is_closed(&self) -> bool {
-        match *self {}
     }
 }
 
@@ -110,7 +94,8 @@ impl Subject {
             limits: Limits::default(),
             archive: bucket.clone().map(|bucket| ArchiveOptions { bucket, cache_bytes: DEFAULT_CACHE_BYTES }),
         };
-        let env = BrokerEnv { clock: world.clock, threads: world.threads, process_id: 1, salt: 0 };
+        let env =
+            BrokerEnv { clock: world.clock, threads: world.threads, process_id: 1, salt: 0, memory_bytes: 0 };
         let broker = Arc::new(Broker::new(settings, group, state, views, &env));
         let subject = Self { broker, clock, bucket, uploads: true, sends: 0, _dir: dir };
         subject.put_group().await;

@@ -91,9 +91,15 @@ fn share_of(
         )
     };
     let strategy = Strategy::named(&query.strategy_name).ok_or_else(unknown)?;
-    let mut members = context.broker.clients().consumer_ids(&query.consumer_group);
+    let mut members = context.broker.assignable_consumers(&query.consumer_group);
     members.sort_unstable();
-    let Some(position) = members.iter().position(|id| *id == query.client_id) else { return Ok(None) };
+    let Some(position) = members.iter().position(|id| *id == query.client_id) else {
+        return Ok(context
+            .broker
+            .drained_consumers(&query.consumer_group)
+            .contains(&query.client_id)
+            .then(Vec::new));
+    };
     let share = match mode.is_pop {
         true => strategy.pop_share(position, members.len(), queues.len(), mode.shared_with),
         false => Some(strategy.share(position, members.len(), queues.len())),

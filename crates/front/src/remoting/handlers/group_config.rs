@@ -56,9 +56,9 @@ fn change_from(config: &SubscriptionGroupConfig) -> GroupChange {
         group_sys_flag: Some(config.group_sys_flag),
         consume_timeout_minutes: Some(config.consume_timeout_minute),
         attributes: AttributeChanges::from_signed(config.attributes.clone()),
-        priority_factor: None,
         retry_policy: Some(retry_policy_from_wire(&config.group_retry_policy)),
         subscriptions: Some(config.subscription_data_set.iter().map(subscription_from_wire).collect()),
+        ..GroupChange::default()
     }
 }
 

@@ -156,7 +156,7 @@ fn find_selected_topics(context: &GroupContext, header: &ConsumeStatsHeader) -> 
             let progress = context.broker.consume_progress();
             let mut light = progress.committed_topics(&header.consumer_group);
             light.retain(|name| is_light_queue(name) && !context.state.topics.has(name));
-            let mut topics = progress.consumed_topics(&header.consumer_group);
+            let mut topics = progress.owed_topics(&header.consumer_group);
             topics.extend(light.iter().map(String::as_str).filter_map(topic).take(REPORTED_QUEUES_MAX + 1));
             topics
         }
@@ -189,7 +189,7 @@ fn stats_of_groups(context: &GroupContext, header: &BrokerConsumeStatsHeader) ->
         for topic in context
             .broker
             .consume_progress()
-            .consumed_topics(&group.name)
+            .owed_topics(&group.name)
             .iter()
             .filter(|topic| topic.order || !header.is_order)
         {

@@ -53,10 +53,10 @@ pub(crate) fn unregister_client(
     Reply::empty()
 }
 
-/// Handles request 38: returns the client ids of a consumer group's members.
+/// Handles request 38: returns the client ids of the members among which a consumer group's queues are divided.
 pub(crate) fn consumer_ids(context: &GroupContext, command: &Command) -> HandlerResult {
     let group = ConsumerGroupHeader::decode(command)?.consumer_group;
-    let consumer_id_list = context.broker.clients().consumer_ids(&group);
+    let consumer_id_list = context.broker.assignable_consumers(&group);
     if consumer_id_list.is_empty() {
         return Err(Refusal::error(format!("no consumer for this group, {group}")));
     }

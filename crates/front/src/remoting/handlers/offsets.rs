@@ -57,7 +57,11 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
             let queues = context.broker.queues();
             let topic = &header.topic;
             let queue_id = header.queue_id;
-            let first = initial_offset(queues.new_group_queue(topic, queue_id), memory_bytes);
+            let of_lane = queues
+                .existing_queue_id(topic, queue_id)
+                .and_then(|id| queues.lane_start(&header.consumer_group, topic, id));
+            let first =
+                of_lane.or_else(|| initial_offset(queues.new_group_queue(topic, queue_id), memory_bytes));
             if first.is_some() || !starts_at_end {
                 return first;
             }
@@ -78,6 +82,7 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
 /// the client's next request sees it. The future completes once the offset is stored in the log.
 pub(crate) fn update_consumer_offset(
     context: &GroupContext,
+    channel: &Channel,
     command: &Command,
 ) -> Result<impl Future<Output = HandlerResult> + Send + use<>, Refusal> {
     let header = UpdateConsumerOffsetHeader::decode(command)?;
@@ -105,7 +110,11 @@ pub(crate) fn update_consumer_offset(
         context.replica.topic_or_light_queue(topic)?.possible_queue(header.queue_id, queues_max)?;
     let committed = u64::try_from(header.commit_offset)
         .map_err(|_| Refusal::error(format!("commitOffset[{}] is below 0", header.commit_offset)))?;
-    let commit_outcome = context.broker.commit_offset(group, topic, queue_id, committed)?;
+    let commit_outcome =
+        match context.broker.is_commit_from_before_reset(channel.id, group, topic, queue_id, committed) {
+            true => CommitOutcome::Ignored,
+            false => context.broker.commit_offset(group, topic, queue_id, committed)?,
+        };
     let outcome = match commit_outcome {
         // The commit is ignored because an operator has reset the offset. As in RocketMQ, the client still gets SUCCESS, with an
         // explanatory remark.

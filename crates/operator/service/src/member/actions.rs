@@ -31,6 +31,8 @@ impl LocalMember {
             Request::DeleteGroup(old) => json_of(self.delete_group(&old.group).await),
             Request::ResetOffsets(reset) => json_of(self.reset_offsets(reset).await),
             Request::CopyOffsets(copy) => json_of(self.copy_offsets(&copy).await),
+            Request::DeleteOffsets(old) => json_of(Box::pin(self.delete_offsets(&old)).await),
+            Request::DiscardDeferred(old) => json_of(self.discard_deferred(&old).await),
             Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
             Request::SetRequestMode(set) => json_of(self.set_request_mode(&set).await),
             Request::CancelDelayed(cancel) => json_of(self.cancel_delayed(cancel).await),

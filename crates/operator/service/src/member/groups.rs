@@ -15,10 +15,11 @@ use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
 
 use super::backlog::Backlog;
+use super::deploying::lane_of;
 use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
 use super::messages::unreadable;
-use crate::attributes::attribute_changes;
+use crate::attributes::{group_change, group_creation};
 use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
 use crate::merge::Listed;
 
@@ -78,6 +79,16 @@ impl LocalMember {
             is_enabled: group.consume_enable,
             is_broadcasting: self.is_broadcasting(name),
             has_conflicts: !broker.clients().subscription_conflicts(name).is_empty(),
+            conflicts_since_ms: self
+                .state()
+                .deployments
+                .get(name)
+                .and_then(|known| known.disagreeing_since_ms),
+            deferred: backlogs.iter().map(Backlog::deferred).sum(),
+            is_paused: group.is_paused(),
+            rate_limit: group.rate_limit(),
+            lane: lane_of(group),
+            unordered_topics: broker.topics_read_out_of_order(group),
         }
     }
 
@@ -168,12 +179,12 @@ impl LocalMember {
             committed: backlog.committed,
             lag: backlog.lag(),
             lag_ms: self.age_ms(std::slice::from_ref(backlog)),
+            deferred: backlog.deferred(),
+            first_deferred: backlog.first_deferred(),
             consumer: consumer(&topics[*at].name, backlog.queue_id),
             pulled_ms: last_pull(&topics[*at].name, backlog.queue_id).map(|pull| pull.time_ms),
             locked_by: locks.get(&(&topics[*at].name, backlog.queue_id)).map(|id| (*id).clone()),
         };
-        let subscriptions =
-            broker.clients().consumer_group(name).into_iter().flat_map(|info| info.subscriptions);
         let is_readable = |bits: u32| bits & self.server.settings().permission & perm::READ != 0;
         let history = self.history.lock().lag_of(name);
         let leases = self.state().pops.of_group(name);
@@ -216,13 +227,10 @@ impl LocalMember {
                 .map(|topic| broker.traffic().messages_per_second(&topic.name, TrafficKind::Put))
                 .sum(),
             clients: self.consumers_of(name),
-            subscriptions: subscriptions
-                .map(|subscription| Subscription {
-                    topic: subscription.topic,
-                    kind: subscription.expression_type,
-                    expression: subscription.expression,
-                })
-                .collect(),
+            subscriptions: self.subscriptions_of(name),
+            lanes: self.lanes_of(name),
+            drains: self.drains_of(&group),
+            is_deferring_suspended: !self.state().deferred.has_room(name),
             conflicts: broker.clients().subscription_conflicts(name),
             unreadable_topics: topics
                 .iter()
@@ -236,35 +244,22 @@ impl LocalMember {
 
     pub(super) async fn create_group(&self, new: &CreateGroup) -> Result<(), Problem> {
         if self.state().groups.has(&new.group) {
-            let detail =
-                format!("the consumer group {} exists already: change it instead", quoted(&new.group));
+            let remedy = match new.lane_of {
+                Some(_) => "a lane needs a new name, and has to be created before its consumers start",
+                None => "change it instead",
+            };
+            let detail = format!("the consumer group {} exists already: {remedy}", quoted(&new.group));
             return Err(ProblemKind::Exists.with(detail));
         }
-        let change = ChangeGroup {
-            max_retries: new.max_retries,
-            orderly: new.orderly,
-            priority_factor: new.priority_factor,
-            attributes: new.attributes.clone(),
-            ..ChangeGroup::default()
-        };
-        self.put_group(&new.group, &change).await
+        self.put_group(group_creation(new)?).await
     }
 
     pub(super) async fn change_group(&self, change: &ChangeGroup) -> Result<(), Problem> {
         self.existing_group(&change.group)?;
-        self.put_group(&change.group, change).await
+        self.put_group(group_change(change)?).await
     }
 
-    async fn put_group(&self, name: &str, request: &ChangeGroup) -> Result<(), Problem> {
-        let change = GroupChange {
-            consume_enable: request.enabled,
-            consume_broadcast_enable: request.may_broadcast,
-            consume_message_orderly: request.orderly,
-            retry_max_times: request.max_retries.map(|times| times.try_into().unwrap_or(i32::MAX)),
-            attributes: attribute_changes(&request.attributes)?,
-            priority_factor: request.priority_factor,
-            ..GroupChange::new(name)
-        };
+    async fn put_group(&self, change: GroupChange) -> Result<(), Problem> {
         self.broker().consumer_groups().change_group(&change).await.map_err(|error| match error {
             // RocketMQ's text for this error speaks of a topic.
             Error::Metadata(MetadataError::Attribute(AttributeError::RemovedAtCreation(attribute))) => {

@@ -2,7 +2,7 @@
 
 use raftmq_api::*;
 use raftmq_broker::consume::owed::{Fate, is_bound, light_readers, lite_place};
-use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child};
+use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
 use raftmq_message::RecordView;
 
 use super::local::LocalMember;
@@ -17,25 +17,35 @@ impl LocalMember {
         // The message of a light queue is shown as one of its own topic.
         let topic = view.as_ref().map_or(&*named.name, |message| message.topic());
         let consumption = |group: String| {
-            let filter =
-                self.broker().clients().topic_filter(&group, topic).and_then(|known| known.subscription);
+            let parties = self.broker().clients().parties(&group);
+            let mut filters = parties.iter().filter_map(|(party, _)| party.filter(topic)).peekable();
+            let is_filtered =
+                filters.peek().is_some() && !filters.any(|filter| filter.matches(&record, &mut 0));
             let fate = view.as_ref().and_then(|message| self.broker().fate_of(&group, message));
+            let family = self.state().lanes.family_of(&group).filter(|_| !is_retry_queue(topic));
+            let owner = family
+                .zip(view.as_ref())
+                .map(|(family, message)| family.owner_of(message, &mut 0).to_owned());
+            let owner =
+                owner.filter(|owner| *owner != group && matches!(fate, Some(Fate::Ready | Fate::Passed)));
             let state = match fate {
                 Some(Fate::InFlight) => ConsumptionState::InFlight,
                 Some(Fate::Retrying) => ConsumptionState::Retrying,
                 Some(Fate::Dead) => ConsumptionState::Dead,
-                _ if filter.is_some_and(|(_, filter)| {
-                    filter.is_ok_and(|filter| !filter.matches(&record, &mut 0))
-                }) =>
-                {
-                    ConsumptionState::Filtered
-                }
+                Some(Fate::Deferred) => ConsumptionState::Waiting,
+                _ if is_filtered || owner.is_some() => ConsumptionState::Filtered,
                 _ if self.is_broadcasting(&group) => ConsumptionState::Unknown,
                 Some(Fate::Passed) => ConsumptionState::Consumed,
                 Some(Fate::Ready) => ConsumptionState::Waiting,
                 None => ConsumptionState::Unknown,
             };
-            Consumption { group, state, ..Consumption::default() }
+            Consumption {
+                group,
+                state,
+                owner,
+                is_deferred: fate == Some(Fate::Deferred),
+                ..Consumption::default()
+            }
         };
         // The later copies of a retry may be those of other groups.
         let original =

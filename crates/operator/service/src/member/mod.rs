@@ -25,6 +25,7 @@ mod backlog;
 mod broadcasters;
 mod clients;
 mod dead_letters;
+mod deploying;
 mod groups;
 mod handover;
 mod journal;
@@ -82,6 +83,7 @@ impl LocalMember {
             }
             // A report reads only memory, and must not wait for slow queries.
             Call::Report => Ok(json!(self.report())),
+            Call::Demands if self.is_leader() => Ok(json!(self.broker().pace().demands())),
             query => match self.broker().replica().other_leader().filter(|_| query.needs_leader()) {
                 Some(leader) => {
                     Box::pin(self.ask(leader, query.to_command())).await.and_then(|answer| answer.result)
@@ -110,6 +112,7 @@ impl LocalMember {
             Call::Layout { needs_leader, known_kv } => {
                 return json_of(self.layout_answer(needs_leader, known_kv));
             }
+            Call::Demands => return Err(ProblemKind::Unavailable.with("there is no leader")),
             Call::Membership => return json_of(self.membership()),
             Call::NodeRecord => return Ok(json!((self.node.node_id, &self.node.record))),
             Call::Followed => return json_of(self.followed_revision()),

@@ -121,14 +121,18 @@ impl LocalMember {
             return self.preview_in_children([backlog].into_iter(), target.into());
         }
         let mut effect = Reset::default();
+        let mut deferred = 0;
         let queues = (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue));
         let targets = queues.clone().map(|id| self.broker().resets().target_offset(&topic.name, id, target));
         for (queue, after) in queues.zip(read_all(targets).map_err(problem_of)?) {
             let backlog = self.backlog(&reset.group, &topic.name, queue);
             let skipped = backlog.lag_below(after);
-            effect.repeated +=
-                backlog.max_offset.saturating_sub(after).saturating_sub(backlog.lag() - skipped);
+            effect.repeated += backlog
+                .max_offset
+                .saturating_sub(after)
+                .saturating_sub(backlog.lag() - backlog.deferred() - skipped);
             effect.skipped += skipped;
+            deferred += backlog.deferred();
             let lag_after = backlog.max_offset.saturating_sub(after);
             effect.queues.push(QueueReset {
                 broker: self.name().to_owned(),
@@ -140,7 +144,7 @@ impl LocalMember {
             });
         }
         if reset.queue.is_none() && self.broker().resets().skips_retries(&topic, target) {
-            effect.skipped += self.pop_retry_count(&reset.group, &topic.name);
+            effect.skipped += deferred + self.pop_retry_count(&reset.group, &topic.name);
             let pair = Pair { group: &reset.group, topic: &topic.name };
             effect.skipped += self.broker().count_sent_back(pair).map_err(problem_of)?;
         }

@@ -211,9 +211,13 @@ impl LocalMember {
                 attempt: Some(newest.reconsume_times().unsigned_abs() + 1),
                 ..event(EventKind::RetryDue, Some(self.level_due_ms(newest)))
             },
-            ConsumptionState::Retrying | ConsumptionState::Waiting => event(EventKind::Waiting, None),
+            ConsumptionState::Retrying | ConsumptionState::Waiting => {
+                Event { is_deferred: consumption.is_deferred, ..event(EventKind::Waiting, None) }
+            }
             ConsumptionState::Consumed => event(EventKind::Consumed, None),
-            ConsumptionState::Filtered => event(EventKind::Filtered, None),
+            ConsumptionState::Filtered => {
+                Event { owner: consumption.owner.clone(), ..event(EventKind::Filtered, None) }
+            }
             ConsumptionState::Unknown => event(EventKind::Unknown, None),
         });
         Some(events)

@@ -59,7 +59,14 @@ impl LocalMember {
                         let consumer = host.clone();
                         consumptions.push((
                             request_id.to_owned(),
-                            Consumption { group, state, consumer, consumed_ms: Some(time_ms), succeeded },
+                            Consumption {
+                                group,
+                                state,
+                                consumer,
+                                consumed_ms: Some(time_ms),
+                                succeeded,
+                                ..Consumption::default()
+                            },
                         ));
                     }
                     (None, None) => {}

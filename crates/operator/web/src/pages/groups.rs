@@ -70,8 +70,8 @@ pub(super) async fn group(visit: &mut Visit, get: GetGroup) -> Result<View, Prob
         if queues[at].lite_topic.is_some() {
             return html! {};
         }
-        let QueueProgress { topic, broker, queue, max_offset, lag, .. } = queues[at].clone();
-        let next = GetMessage { topic, broker, queue, offset: max_offset - lag };
+        let QueueProgress { topic, broker, queue, max_offset, lag, first_deferred, .. } = queues[at].clone();
+        let next = GetMessage { topic, broker, queue, offset: first_deferred.unwrap_or(max_offset - lag) };
         html! { @if lag > 0 && visit.may(next.clone()) { a.short href=(url_of(next.clone())) { "Offset " (next.offset) } } }
     };
     let content = html! {
@@ -84,10 +84,11 @@ pub(super) async fn group(visit: &mut Visit, get: GetGroup) -> Result<View, Prob
             @if !group.subscriptions.is_empty() {
                 h2 { "Subscriptions" } (visit.table("subscriptions", &Table::of(&group.subscriptions)))
             }
-            @if !group.conflicts.is_empty() {
-                h2 { "Conflicts" }
-                p { "The consumers of each line subscribe alike, and differently from those of the other lines." }
-                ol { @for party in &group.conflicts { li { bdi.long { (one_line(party.join(", "))) } } } }
+            @if !group.drains.is_empty() {
+                h2 { "Drained consumers" } (visit.table("drained consumers", &Table::of(&group.drains)))
+            }
+            @if !group.lanes.is_empty() || group.summary.lane.is_some() {
+                h2 { "Lanes" } (visit.table("lanes", &group.lane_table()))
             }
             h2 { "Queues" } (visit.table_with("queues", &queue_table, Some("Next message"), next_message))
             @if queues.len() < group.queues.len() {
@@ -132,6 +133,7 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (input("Priority factor", "priority_factor").number().hint("Empty for unchanged"))
             (input("Attributes", "attributes").lines().hint("One NAME=VALUE on each line; NAME= removes one"))
         }))
+        (delivery_actions(visit, group, &topics))
         (visit.form("Choose pull or pop", SetRequestMode { group: name(), ..Default::default() }, &["group"], html! {
             (input("Topic", "topic").required())
             (select("Mode", "mode", [("pop", "pop"), ("pull", "pull")], None))
@@ -142,6 +144,51 @@ fn actions(visit: &Visit, group: &Group) -> Markup {
             (input("Topic", "topic").hint("Empty for all"))
         }))
         (visit.button("Delete the consumer group", "", DeleteGroup { group: name(), broker: None }))
+    }
+}
+
+/// Returns the actions that slow the consumers down, that concern lanes, or that give up what a deployment has left.
+fn delivery_actions(visit: &Visit, group: &Group, topics: &[&str]) -> Markup {
+    let name = || group.summary.name.clone();
+    let change = || ChangeGroup { group: name(), ..Default::default() };
+    let is_drained = |client: &&Client| group.drains.iter().any(|drain| drain.consumer == client.id);
+    let (drained, others): (Vec<_>, Vec<_>) = group.clients.iter().partition(is_drained);
+    let choice = |field, clients: &[&Client]| {
+        select("Consumer", field, clients.iter().map(|client| (&client.id, &client.id)), None)
+    };
+    let dropped: Vec<_> = topics
+        .iter()
+        .filter(|topic| group.subscriptions.iter().all(|known| known.topic != **topic))
+        .collect();
+    let rule_hint = "A percentage such as 5%, or an SQL92 expression";
+    html! {
+        (visit.form("Limit or pause", change(), &["group"], html! {
+            (input("Rate limit/s", "rate_limit").number().hint("Empty for unchanged, 0 for no limit"))
+            (switch("Paused", "paused", group.summary.is_paused))
+        }))
+        @if !others.is_empty() { (visit.form("Drain a consumer", change(), &["group"], choice("drain", &others))) }
+        @if !drained.is_empty() { (visit.form("Stop draining a consumer", change(), &["group"], choice("undrain", &drained))) }
+        @match &group.summary.lane {
+            None => (visit.form("Create a lane", CreateGroup { lane_of: Some(name()), ..Default::default() }, &["lane_of"], html! {
+                (input("Name", "group").required())
+                (input("Rule", "lane_rule").required().hint(rule_hint))
+                (input("Ends when idle for", "lane_idle_time").hint("A time such as 10m; empty for never"))
+            })),
+            Some(lane) if lane.has_ended => {}
+            Some(_) => {
+                (visit.form("Change the rule", change(), &["group"], html! {
+                    (input("Rule", "lane_rule").required().hint(rule_hint))
+                }))
+                (visit.button("End the lane", "", ChangeGroup { end_lane: true, ..change() }))
+            }
+        }
+        @if group.summary.deferred > 0 {
+            (visit.button("Discard the deferred messages", "", DiscardDeferred { group: name(), topic: None }))
+        }
+        @if let Some(first) = dropped.first() {
+            (visit.form("Delete the offsets of a topic", DeleteOffsets { group: name(), topic: (**first).to_owned() }, &["group"],
+                select("Topic", "topic", dropped.iter().map(|topic| (topic, topic)), None)))
+        }
     }
 }
 

@@ -37,7 +37,7 @@ impl SubscriptionPlan<'_> {
             let names = replica.state().lite_subscriptions.names_of(&subscriber);
             ready.follow_names(names, replica.store().children(), self.topic);
         }
-        let mut collection = self.begin(receive, group.retry_max_times);
+        let mut collection = self.begin(receive, group);
         self.unreadable = None;
         let first_command = self.round.commands.len();
         let outcome = self.collect_children(&mut collection, parent, &mut ready);

@@ -77,6 +77,7 @@ impl SendFixture {
             threads: World::system().threads,
             process_id: 1,
             salt: 2,
+            memory_bytes: 0,
         };
         let half_message_limit = Arc::new(HalfMessageLimit::new(1));
         let traffic = Arc::new(Traffic::new(env.clock.clone(), &[]));

@@ -1,0 +1,121 @@
+//! The operations and reports for the deployment of consumers that concern several parts of the broker.
+
+use raftmq_message::topic::retry_topic;
+
+use super::Broker;
+use crate::clients::{Connection, ConsumeType, SubscriptionLookup};
+use crate::consume::deploy::Pace;
+use crate::consume::readers::Protocol;
+use crate::error::Error;
+use crate::state::{MESSAGE_TYPE, MessageType, SubscriptionGroup, Topic};
+
+impl<C: Connection> Broker<C> {
+    /// Returns the part that keeps consumer groups within their rate limits.
+    pub fn pace(&self) -> &Pace {
+        &self.gate.pace
+    }
+
+    /// Returns the ids of the consumers that have been drained: they get no messages, and have finished those that they had.
+    pub fn drained_consumers(&self, group: &str) -> Vec<String> {
+        let state = self.replica.state();
+        let Some((known, settings)) = state.deployments.get(group).zip(state.groups.get(group)) else {
+            return Vec::new();
+        };
+        known
+            .drained
+            .iter()
+            .filter(|id| settings.draining().any(|draining| draining == *id))
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the ids of the consumers among which the queues of a consumer group are divided. If all are drained, they
+    /// keep their queues.
+    pub fn assignable_consumers(&self, group: &str) -> Vec<String> {
+        let mut ids = self.clients.consumer_ids(group);
+        let drained = self.drained_consumers(group);
+        if !ids.iter().all(|id| drained.contains(id)) {
+            ids.retain(|id| !drained.contains(id));
+        }
+        ids
+    }
+
+    /// Returns true if a running consumer commits the end of messages that it had fetched before a reset. The consumer's
+    /// pulls tell such a commit from one after a seek.
+    pub fn is_commit_from_before_reset(
+        &self,
+        connection: u64,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> bool {
+        let Some(floor) = self.replica.state().reset_floors.get(group, topic, queue_id) else { return false };
+        let pulled =
+            self.traffic.last_pull(group, topic, queue_id).map(|pull| pull.offset.max(0).cast_unsigned());
+        let batch = self.dynamic_config.current().pull_messages_max() as u64;
+        let is_behind = offset < floor && pulled.is_none_or(|pulled| pulled >= floor);
+        let is_ahead = offset > floor && pulled.is_some_and(|pulled| offset > pulled.saturating_add(batch));
+        (is_behind || is_ahead)
+            && self.offsets.get(group, topic, queue_id) == Some(floor)
+            && self.clients.client_id(group, connection).is_some()
+    }
+
+    /// Deletes the offsets that a consumer group has in one topic, with its retries and deferred messages of that topic.
+    ///
+    /// # Errors
+    /// The consumer group still needs these offsets, or the deletion is not stored.
+    pub async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<(), Error> {
+        let name = &topic.name;
+        let state = self.replica.state();
+        let is_subscribed =
+            self.clients.audience(group, None).is_some_and(|audience| audience.subscribes_to(name));
+        let base =
+            state.lanes.family_of(group).map(|family| family.base.clone()).filter(|base| base != group);
+        let reason = if *name == retry_topic(group)
+            || state.groups.get(group).is_some_and(|group| group.lite().is_some())
+        {
+            format!("{group} cannot do without its offsets in {name}: reset them to skip its messages")
+        } else if is_subscribed {
+            format!(
+                "running consumers of {group} subscribe to {name}: stop them, or reset the offsets instead"
+            )
+        } else if let Some(base) = base.filter(|base| state.offsets.has_begun(base, name)) {
+            format!("{group} is a lane of {base}, which reads {name}: delete the offsets of {base} first")
+        } else {
+            return Box::pin(self.resets.delete_offsets(group, topic)).await;
+        };
+        Err(Error::ChangeRejected(reason))
+    }
+
+    /// Returns the FIFO topics that the running consumers of a consumer group read without keeping their order.
+    pub fn topics_read_out_of_order(&self, group: &SubscriptionGroup) -> Vec<String> {
+        let name = &group.name;
+        let state = self.replica.state();
+        let audience = self.clients.audience(name, None).filter(|audience| !audience.is_broadcasting());
+        let Some(audience) =
+            audience.filter(|_| !group.consume_message_orderly && !self.locks.has_locks(name))
+        else {
+            return Vec::new();
+        };
+        let is_fifo = |topic: &Topic| {
+            topic.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == MessageType::Fifo.name())
+        };
+        let has_unordered_leases = |topic: &str| {
+            state.pops.of_group(name).iter().any(|(known, _, leases)| known == topic && !leases.is_orderly)
+        };
+        let is_unordered = |topic: &str| match audience.settings.kind {
+            ConsumeType::Passively => true,
+            // An application that pulls keeps the order by itself. One that pops cannot.
+            ConsumeType::Actively => {
+                self.offsets.readers.reads(Protocol::Pop, name, topic) || has_unordered_leases(topic)
+            }
+            ConsumeType::Pop => has_unordered_leases(topic),
+        };
+        let mut topics = self.clients.subscribed_topics(name);
+        topics.retain(|topic| {
+            state.topics.get(topic).is_some_and(|topic| is_fifo(&topic)) && is_unordered(topic)
+        });
+        topics
+    }
+}

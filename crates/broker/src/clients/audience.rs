@@ -1,0 +1,60 @@
+//! [`Audience`]: the running consumers of a consumer group, as far as they decide which messages a reader gets.
+
+use std::sync::Arc;
+
+use super::data::{Connection, ConsumeSettings, MessageModel};
+use super::registry::ClientRegistry;
+use super::subscriptions::{MemberSubscriptions, Subscriptions};
+
+#[derive(Clone, Debug)]
+pub struct Audience {
+    pub settings: ConsumeSettings,
+    /// The subscriptions of each party.
+    pub parties: Arc<[Arc<Subscriptions>]>,
+    /// The subscriptions of the member that reads, if they are known.
+    pub own: Option<MemberSubscriptions>,
+}
+
+impl Audience {
+    pub fn is_broadcasting(&self) -> bool {
+        self.settings.model == MessageModel::Broadcasting
+    }
+
+    pub fn subscribes_to(&self, topic: &str) -> bool {
+        self.parties.iter().any(|party| party.get(topic).is_some())
+    }
+}
+
+/// The part of the registry that reads need, whichever type its connections have.
+pub trait SubscriptionLookup: Send + Sync {
+    /// Returns the audience of a consumer group for the member on a connection; `None` if the group has no members.
+    fn audience(&self, group: &str, connection: Option<u64>) -> Option<Audience>;
+    /// Returns the subscriptions of a member that has this version of its subscription to a topic, or else those of the
+    /// member with the newest version.
+    fn subscriber(&self, group: &str, topic: &str, version: i64) -> Option<MemberSubscriptions>;
+    /// Returns the client id of the member on a connection.
+    fn client_id(&self, group: &str, connection: u64) -> Option<Arc<str>>;
+}
+
+impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
+    fn audience(&self, group: &str, connection: Option<u64>) -> Option<Audience> {
+        let tables = self.tables.lock();
+        let group = tables.consumers.get(group)?;
+        let member = connection.and_then(|connection| group.members.get(connection));
+        Some(Audience {
+            settings: group.consume_settings,
+            parties: group.running.clone(),
+            own: member.and_then(|member| member.subscriptions.clone()),
+        })
+    }
+
+    fn subscriber(&self, group: &str, topic: &str, version: i64) -> Option<MemberSubscriptions> {
+        let tables = self.tables.lock();
+        let subscribers = tables.consumers.get(group)?.subscribers_of(topic);
+        subscribers.max_by_key(|(known, _)| (*known == version, *known)).map(|(_, own)| own.clone())
+    }
+
+    fn client_id(&self, group: &str, connection: u64) -> Option<Arc<str>> {
+        Some(self.tables.lock().consumers.get(group)?.members.get(connection)?.client.id.clone())
+    }
+}

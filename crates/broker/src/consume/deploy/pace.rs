@@ -1,0 +1,212 @@
+//! [`Pace`]: keeps consumer groups within their rate limits.
+//!
+//! Each delivery books the time that its messages take at the allowed rate. A queue that finds the present booked gets the
+//! next free time as a *turn*, so the queues of a consumer group are served in the order in which they have asked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftmq_world::hash::{HashMap, hash_of};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+/// Unused time is kept for this long, because readers come for their turns with a delay.
+const BURST_TIME: Duration = Duration::from_millis(300);
+/// One delivery has the messages of at most this time, but at least one message.
+const DELIVERY_TIME_MAX: Duration = Duration::from_millis(50);
+/// A turn that has not been taken for this long is lost.
+const TURN_TIME: Duration = Duration::from_secs(2);
+/// No turn is given out that lies further ahead, so that a higher limit soon has an effect.
+const BOOKED_TIME_MAX: Duration = Duration::from_secs(30);
+/// The demand of a consumer group is that of about this time.
+const DEMAND_TIME: Duration = Duration::from_secs(1);
+/// A consumer group that has not read for this long is forgotten.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+
+/// What a consumer group asks of one broker group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub struct Demand {
+    /// The part of its limit that the consumer group has just used.
+    pub used: f64,
+    /// True if the consumer group has had to wait.
+    pub is_held: bool,
+}
+
+impl Demand {
+    /// Returns the part of a limit that one broker group gets, given the demands at all others. Those that need less than an
+    /// equal part leave the rest to the others.
+    pub fn share(self, others: &[Self]) -> f64 {
+        let equal = 1.0 / (others.len() + 1) as f64;
+        let wants_more = |demand: &Self| demand.is_held || demand.used > equal;
+        if !wants_more(&self) {
+            return equal;
+        }
+        let (hungry, modest): (Vec<&Self>, Vec<&Self>) = others.iter().partition(|other| wants_more(other));
+        (1.0 - modest.iter().map(|other| other.used).sum::<f64>()) / (hungry.len() + 1) as f64
+    }
+}
+
+struct Schedule {
+    limit: u64,
+    share: Option<f64>,
+    booked_until: Instant,
+    /// The beginning and the number of messages of each turn, by the hash of its queue.
+    turns: HashMap<u64, (Instant, usize)>,
+    /// The messages that were delivered until `counted_at`. Their weight falls with their age.
+    delivered: f64,
+    counted_at: Instant,
+    held_at: Option<Instant>,
+}
+
+impl Schedule {
+    fn new(limit: u64, now: Instant) -> Self {
+        Self {
+            limit,
+            share: None,
+            booked_until: now,
+            turns: HashMap::default(),
+            delivered: 0.0,
+            counted_at: now,
+            held_at: None,
+        }
+    }
+
+    fn delivered_at(&self, now: Instant) -> f64 {
+        self.delivered * (-(now - self.counted_at).div_duration_f64(DEMAND_TIME)).exp()
+    }
+
+    fn admit(&mut self, queue: u64, wanted: usize, rate: f64, now: Instant) -> Result<usize, Duration> {
+        let turn = self.turns.remove(&queue).filter(|(begin, _)| now < *begin + TURN_TIME);
+        let (begin, count) = match turn {
+            Some(turn) => turn,
+            None if self.booked_until > now + BOOKED_TIME_MAX => return Err(BOOKED_TIME_MAX),
+            None => {
+                let begin = self.booked_until.max(now.checked_sub(BURST_TIME).unwrap_or(now));
+                let count = wanted.min((rate * DELIVERY_TIME_MAX.as_secs_f64()) as usize).max(1);
+                self.booked_until = begin + Duration::from_secs_f64(count as f64 / rate);
+                (begin, count)
+            }
+        };
+        if now < begin {
+            self.turns.insert(queue, (begin, count));
+            self.held_at = Some(now);
+            return Err(begin - now);
+        }
+        self.delivered = self.delivered_at(now) + count.min(wanted) as f64;
+        self.counted_at = now;
+        Ok(count.min(wanted))
+    }
+}
+
+struct Schedules {
+    by_group: HashMap<String, Schedule>,
+    /// The share of a consumer group whose demands are not known yet.
+    equal_share: f64,
+}
+
+/// The schedules of the consumer groups that have a limit. A limit applies to the whole cluster, so each broker group has a
+/// *share* of it.
+pub struct Pace(Mutex<Schedules>);
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self(Mutex::new(Schedules { by_group: HashMap::default(), equal_share: 1.0 }))
+    }
+}
+
+impl Pace {
+    /// Returns how many of the `wanted` messages of a queue may be delivered now, which is at least one.
+    ///
+    /// # Errors
+    /// Returns the time after which the reader should ask again.
+    pub(super) fn admit(
+        &self,
+        group: &str,
+        limit: u64,
+        queue: (&str, u32),
+        wanted: usize,
+    ) -> Result<usize, Duration> {
+        let now = Instant::now();
+        let Schedules { by_group, equal_share } = &mut *self.0.lock();
+        let schedule = by_group.entry(group.to_owned()).or_insert_with(|| Schedule::new(limit, now));
+        if schedule.limit != limit {
+            *schedule = Schedule { share: schedule.share, ..Schedule::new(limit, now) };
+        }
+        let rate = limit as f64 * schedule.share.unwrap_or(*equal_share);
+        schedule.admit(hash_of(queue), wanted, rate, now)
+    }
+
+    /// Returns the demand of each consumer group that has read recently, and forgets the others.
+    pub fn demands(&self) -> BTreeMap<String, Demand> {
+        let now = Instant::now();
+        let by_group = &mut self.0.lock().by_group;
+        by_group.retain(|_, schedule| {
+            schedule.turns.retain(|_, (begin, _)| now < *begin + TURN_TIME);
+            now < schedule.booked_until + IDLE_TIME
+        });
+        let demand = |schedule: &Schedule| Demand {
+            used: schedule.delivered_at(now) / DEMAND_TIME.as_secs_f64() / schedule.limit as f64,
+            is_held: schedule.held_at.is_some_and(|held_at| now < held_at + DEMAND_TIME),
+        };
+        by_group.iter().map(|(group, schedule)| (group.clone(), demand(schedule))).collect()
+    }
+
+    /// Divides the limits of consumer groups equally among this many broker groups, until their demands are known.
+    pub fn set_broker_groups(&self, count: usize) {
+        self.0.lock().equal_share = 1.0 / count.max(1) as f64;
+    }
+
+    /// Takes this broker group's share of each limit, given the demands at each other broker group.
+    pub fn share_with(&self, others: &[BTreeMap<String, Demand>]) {
+        for (group, own) in self.demands() {
+            let others: Vec<_> =
+                others.iter().map(|other| other.get(&group).copied().unwrap_or_default()).collect();
+            if let Some(schedule) = self.0.lock().by_group.get_mut(&group) {
+                schedule.share = Some(own.share(&others));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets each queue ask every 100 ms for as long as it gets messages, and returns what the queues get in 10 s.
+    async fn delivered(limit: u64, queues: u32) -> Vec<usize> {
+        let pace = Pace::default();
+        let mut counts = vec![0; queues as usize];
+        for _ in 0..100 {
+            for queue_id in 0..queues {
+                while let Ok(count) = pace.admit("G", limit, ("T", queue_id), 32) {
+                    counts[queue_id as usize] += count;
+                }
+            }
+            tokio::time::advance(Duration::from_millis(100)).await;
+        }
+        counts
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn limit_holds_and_all_queues_get_their_part() {
+        for (limit, queues) in [(1, 1), (10, 8), (100, 1), (100, 16), (5000, 1), (5000, 64)] {
+            let counts = delivered(limit, queues).await;
+            let all = counts.iter().sum::<usize>() as u64;
+            assert!(all.abs_diff(limit * 10) <= limit / 2, "{all} messages at the limit {limit}");
+            let least = counts.iter().min().unwrap();
+            assert!(*least as u64 * 2 >= all / u64::from(queues), "{counts:?}");
+        }
+    }
+
+    #[test]
+    fn broker_groups_with_a_backlog_share_what_the_others_leave() {
+        let held = Demand { used: 0.5, is_held: true };
+        let modest = Demand { used: 0.25, is_held: false };
+        let idle = Demand::default();
+        assert_eq!(held.share(&[]), 1.0);
+        assert_eq!(held.share(&[idle, idle]), 1.0);
+        assert_eq!(held.share(&[held, modest, idle]), 0.375);
+        assert_eq!(idle.share(&[held]), 0.5);
+    }
+}

@@ -1,0 +1,99 @@
+//! [`StewardParts`]: the parts of the broker that the steps of the steward use, and the helpers that they share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftmq_raft::Purpose;
+use raftmq_store::StoreError;
+
+use crate::clients::{ClientRegistry, Connection};
+use crate::consume::offsets::PendingOffsets;
+use crate::consume::owed::{Retries, is_bound, topics_of};
+use crate::consume::pop::PopService;
+use crate::error::Error;
+use crate::leader::{Entry, Leadership};
+use crate::metadata::ConsumerGroupRegistry;
+use crate::observe::traffic::Traffic;
+use crate::queue::queues::QueueLookup;
+use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::is_retry_queue;
+use crate::replica::Replica;
+use crate::state::{OffsetCommit, PopCommand, Pops, Topic};
+
+pub(crate) struct StewardParts<'a, C: Connection> {
+    pub(crate) replica: &'a Arc<Replica>,
+    pub(crate) clients: &'a ClientRegistry<C>,
+    pub(crate) groups: &'a ConsumerGroupRegistry,
+    pub(crate) offsets: &'a PendingOffsets,
+    pub(crate) queues: &'a Arc<QueueLookup>,
+    pub(crate) retries: &'a Arc<Retries>,
+    pub(crate) pops: &'a PopService,
+    pub(crate) traffic: &'a Traffic,
+    /// The size of the machine's memory, which decides where a new consumer group starts.
+    pub(crate) memory_bytes: u64,
+}
+
+impl<C: Connection> StewardParts<'_, C> {
+    /// Returns the topics whose own queues a consumer group reads or has read.
+    pub(super) fn topics_of(&self, group: &str) -> Vec<Arc<Topic>> {
+        let mut names: BTreeSet<_> = topics_of(self.replica, group);
+        names.extend(self.clients.subscribed_topics(group));
+        names.retain(|name| !is_retry_queue(name) && !is_bound(self.replica, group, name));
+        names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
+    }
+
+    /// Returns true if a consumer group has consumed the messages of a topic before a physical offset.
+    pub(super) async fn has_passed(
+        &self,
+        group: &str,
+        topic: &str,
+        physical_offset: u64,
+    ) -> Result<bool, Error> {
+        let group = group.to_owned();
+        let topic = topic.to_owned();
+        let read = move |replica: &Replica| {
+            for queue_id in 0..replica.state().topics.get(&topic).map_or(0, |topic| topic.read_queues) {
+                let queue = QueueReader::new(replica, &topic, queue_id);
+                let committed = replica.state().offsets.get(&group, &topic, queue_id);
+                if committed.unwrap_or(0).max(queue.unexpired().start) < queue.offset_from(physical_offset)? {
+                    return Ok(false);
+                }
+            }
+            Ok(replica.store().dispatched_physical_offset() >= physical_offset)
+        };
+        self.replica.read(read).await?.map_err(|error: StoreError| Error::Store(error.to_string()))
+    }
+
+    /// Gives a consumer group an offset in each queue of a topic in which it has none. `start` may block on the disk.
+    pub(super) async fn begin_queues(
+        &self,
+        leadership: &Leadership,
+        group: &str,
+        topic: &Topic,
+        start: impl Fn(&QueueLookup, u32) -> u64 + Clone + Send + 'static,
+    ) -> Result<(), Error> {
+        let is_missing = |queue_id: &u32| self.offsets.get(group, &topic.name, *queue_id).is_none();
+        let missing: Vec<_> = (0..topic.read_queues).filter(is_missing).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let queues = self.queues.clone();
+        let find = move |_: &Replica| Vec::from_iter(missing.into_iter().map(|id| (id, start(&queues, id))));
+        let offsets = self.replica.read(find).await?;
+        let commit = |&(queue_id, offset): &(u32, u64)| OffsetCommit {
+            group: group.to_owned(),
+            topic: topic.name.clone(),
+            queue_id,
+            offset,
+        };
+        self.offsets.check_offset_limit(&Vec::from_iter(offsets.iter().map(commit)))?;
+        let mut leadership = leadership.clone();
+        // The consumer group must not get offsets after its deletion.
+        let lock = leadership.lock_commits().await;
+        if self.replica.state().groups.has(group) {
+            let command = PopCommand::Start { group: group.to_owned(), topic: topic.name.clone(), offsets };
+            lock.write(Entry::command::<Pops>(Purpose::Consumption, &command)?).in_time().await?;
+        }
+        Ok(())
+    }
+}

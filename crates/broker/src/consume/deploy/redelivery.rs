@@ -1,0 +1,126 @@
+//! Copies messages into the retry queues of a consumer group, without using up an attempt.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_raft::{Change, Purpose};
+
+use crate::consume::owed::Retries;
+use crate::error::Error;
+use crate::leader::{Entry, Leadership, MessageEntry};
+use crate::limits::LEASE_END_BYTES_MAX;
+use crate::produce::send::{FailedDelivery, origin_topic};
+use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
+use crate::replica::Replica;
+use crate::state::PopQueue;
+
+/// One entry deals with at most this many messages.
+pub(super) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
+
+/// What becomes of one message.
+pub(super) enum Choice {
+    /// The message stays owed where it is.
+    Keep,
+    Drop,
+    /// The message is copied into the retry queue with this name.
+    Copy(String),
+}
+
+/// The result of looking at the first messages of a list.
+#[derive(Default)]
+pub(super) struct Redelivery {
+    entry: MessageEntry,
+    queues: BTreeSet<(String, u32)>,
+    /// The offsets of the messages that are copied or dropped, or that have expired.
+    pub(super) done: Vec<u64>,
+    /// The offset after the last message that was looked at.
+    pub(super) end: u64,
+}
+
+/// Returns the topic in which the consumer group of a queue has first met one of its messages.
+pub(super) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a str {
+    match popped_topic(&queue.group, &queue.topic) {
+        name if is_retry_queue_of(&queue.group, name) => origin_topic(record),
+        name => name,
+    }
+}
+
+impl Redelivery {
+    /// Encodes copies for the consumer group `recipient`, as many as fit an entry. This may wait for the archive, so the caller
+    /// must hold no lock.
+    pub(super) async fn prepare(
+        retries: &Arc<Retries>,
+        queue: &PopQueue,
+        offsets: Vec<u64>,
+        recipient: &str,
+        choose: impl Fn(&Retries, &Replica, &RecordView<'_>) -> Choice + Clone + Send + 'static,
+    ) -> Result<Self, Error> {
+        let queue = queue.clone();
+        let recipient = recipient.to_owned();
+        let encode = move |retries: &Retries| {
+            let replica = &*retries.replica;
+            let reader = QueueReader::new(replica, &queue.topic, queue.queue_id);
+            let count =
+                retries.read_max(&queue, offsets.first().copied().unwrap_or(0), MESSAGES_PER_ENTRY_MAX);
+            let mut result = Self::default();
+            for offset in offsets.into_iter().take(count) {
+                let slice =
+                    reader.unexpired_message(offset).map_err(|error| Error::Store(error.to_string()))?;
+                let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
+                let choice = record.as_ref().map_or(Choice::Drop, |record| choose(retries, replica, record));
+                let is_done = !matches!(choice, Choice::Keep);
+                if let (Choice::Copy(target), Some(record)) = (choice, &record)
+                    && let Some(copy) =
+                        retries.encoder.copy_failed(&history(&queue, &recipient, record), target, record)
+                {
+                    let bytes = result.entry.records.len() + copy.record.len() + LEASE_END_BYTES_MAX;
+                    if result.entry.count > 0 && bytes + 10 * result.done.len() > retries.entry_bytes {
+                        break;
+                    }
+                    result.entry.records.extend_from_slice(&copy.record);
+                    result.entry.count += 1;
+                    result.queues.insert((copy.topic, copy.queue_id));
+                }
+                result.done.extend(is_done.then_some(offset));
+                result.end = offset + 1;
+            }
+            Ok(result)
+        };
+        retries.read(encode).await
+    }
+
+    /// Creates the retry queues of the copies. The caller holds the lock of the copies.
+    pub(super) async fn open_queues(&self, retries: &Retries, recipient: &str) -> Result<(), Error> {
+        for (topic, queue_id) in &self.queues {
+            retries.open(recipient, topic, *queue_id).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the copies in one entry with the change that ends their originals (*Invariant 12*).
+    pub(super) async fn write(
+        self,
+        lock: &Leadership,
+        replica: &Replica,
+        change: Change,
+    ) -> Result<(), Error> {
+        let entry = match self.entry.count {
+            0 => Entry::Change(Purpose::Consumption, change),
+            _ => Entry::Messages(MessageEntry { change: Some(change), ..self.entry }),
+        };
+        lock.write(entry).await.stored()?;
+        replica.wait_until_visible().await;
+        Ok(())
+    }
+}
+
+/// Returns the attempts that the copy of a message states. Only a retry has used up any.
+fn history<'a>(queue: &PopQueue, recipient: &'a str, record: &RecordView<'_>) -> FailedDelivery<'a> {
+    let of_retry = FailedDelivery::of_retry(recipient, record);
+    match is_retry_queue_of(&queue.group, &queue.topic) {
+        true => of_retry,
+        false => FailedDelivery { attempts: 0, interruptions: 0, ..of_retry },
+    }
+}

@@ -1,0 +1,190 @@
+//! Delivers deferred messages as retries, as soon as every consumer that could get such a retry would take it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_message::topic::retry_topic;
+use raftmq_raft::{Change, Purpose};
+
+use super::parts::StewardParts;
+use super::redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, origin_of};
+use super::sieve::takes_retry;
+use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
+use crate::consume::filter::Filter;
+use crate::consume::owed::Retries;
+use crate::error::Error;
+use crate::leader::{Entry, Leadership};
+use crate::produce::send::origin_topic;
+use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::{Pair, is_retry_queue_of};
+use crate::replica::Replica;
+use crate::state::{Deferred, DeferredCommand, PopQueue};
+
+/// The running consumers of a consumer group that can get retries.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Takers {
+    group: String,
+    pub(super) parties: Arc<[Arc<Subscriptions>]>,
+    /// The topics that are popped now, each with the filter of its last pop.
+    pops: BTreeMap<String, Filter>,
+}
+
+impl Takers {
+    pub(super) fn of<C: Connection>(parts: &StewardParts<'_, C>, group: &str) -> Self {
+        let audience = parts.clients.audience(group, None).filter(|audience| !audience.is_broadcasting());
+        Self {
+            group: group.to_owned(),
+            parties: audience.map(|audience| audience.parties).unwrap_or_default(),
+            pops: parts.offsets.readers.pop_filters(group),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.parties.is_empty() && self.pops.is_empty()
+    }
+
+    /// Returns the filters with which the consumers read a topic.
+    pub(super) fn filters_of(&self, topic: &str) -> impl Iterator<Item = &Filter> {
+        self.parties.iter().filter_map(move |party| party.filter(topic)).chain(self.pops.get(topic))
+    }
+
+    /// Returns the queue from which the consumers read the retries of a topic.
+    pub(super) fn retry_queue(&self, retries: &Retries, topic: &str) -> String {
+        match self.pops.contains_key(topic) {
+            true => retries.queue_for(Pair { group: &self.group, topic }),
+            false => retry_topic(&self.group),
+        }
+    }
+
+    /// A copy that one of its possible readers rejects would only be deferred again.
+    fn choose(
+        &self,
+        retries: &Retries,
+        replica: &Replica,
+        queue: &PopQueue,
+        record: &RecordView<'_>,
+    ) -> Choice {
+        let origin = origin_of(queue, record);
+        let matches = |filter: &Filter| filter.matches_record(record, &mut 0);
+        let is_taken = if self.pops.contains_key(origin) {
+            self.filters_of(origin).all(matches)
+        } else {
+            let pulled = retry_topic(&self.group);
+            let mut pullers = self.parties.iter().filter(|party| party.get(&pulled).is_some()).peekable();
+            let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
+            pullers.peek().is_some()
+                && pullers.all(|own| {
+                    (is_retry || own.filter(origin).is_some_and(matches))
+                        && takes_retry(
+                            replica.state(),
+                            &self.group,
+                            own,
+                            origin_topic(record),
+                            record,
+                            &mut 0,
+                        )
+                })
+        };
+        if is_taken { Choice::Copy(self.retry_queue(retries, origin)) } else { Choice::Keep }
+    }
+}
+
+/// The deferred messages of one queue that the present consumers are known not to take.
+#[derive(Clone, Copy, Default)]
+struct Rejected {
+    below: u64,
+    count: u64,
+}
+
+#[derive(Default)]
+struct GroupProgress {
+    takers: Takers,
+    /// By topic and queue id.
+    rejected: BTreeMap<(String, u32), Rejected>,
+}
+
+/// Remembers during one term which deferred messages need not be read again.
+#[derive(Default)]
+pub(super) struct Releases(BTreeMap<String, GroupProgress>);
+
+impl Releases {
+    /// Returns the consumer groups that have deferred messages, and forgets the others.
+    pub(super) fn groups(&mut self, replica: &Replica) -> Vec<String> {
+        let groups = replica.state().deferred.groups();
+        self.0.retain(|group, _| groups.binary_search(group).is_ok());
+        groups
+    }
+
+    /// Deals with the next deferred messages in each queue of a consumer group. Returns true if more are left to look at.
+    pub(super) async fn advance<C: Connection>(
+        &mut self,
+        parts: &StewardParts<'_, C>,
+        leadership: &mut Leadership,
+        group: &str,
+    ) -> Result<bool, Error> {
+        let deferred = &parts.replica.state().deferred;
+        let takers = Takers::of(parts, group);
+        let GroupProgress { takers: known, rejected: progress } = self.0.entry(group.to_owned()).or_default();
+        if *known != takers {
+            // The receives that wait show their filters when they look again.
+            parts.topics_of(group).iter().for_each(|topic| parts.pops.wake(&topic.name));
+            progress.clear();
+            known.clone_from(&takers);
+        }
+        let mut has_more = false;
+        for (queue, offsets) in deferred.of_group(group) {
+            let first = QueueReader::new(parts.replica, &queue.topic, queue.queue_id).unexpired().start;
+            if offsets.within(0..first).next().is_some() {
+                let expired = DeferredCommand::RemoveRange { queue: queue.clone(), offsets: 0..first };
+                leadership
+                    .write(Entry::command::<Deferred>(Purpose::FreeingSpace, &expired)?)
+                    .in_time()
+                    .await?;
+            }
+            let rejected = progress.entry((queue.topic.clone(), queue.queue_id)).or_default();
+            if offsets.count_in(first..rejected.below) > rejected.count {
+                *rejected = Rejected::default();
+            }
+            let next: Vec<_> =
+                offsets.within(first.max(rejected.below)..u64::MAX).take(MESSAGES_PER_ENTRY_MAX).collect();
+            if !next.is_empty() && !takers.is_empty() {
+                let takers = takers.clone();
+                let source = queue.clone();
+                let choose = move |retries: &Retries, replica: &Replica, record: &RecordView<'_>| {
+                    takers.choose(retries, replica, &source, record)
+                };
+                let redelivery = Redelivery::prepare(parts.retries, &queue, next, group, choose).await?;
+                let below = redelivery.end;
+                let count = offsets.count_in(first..below) - redelivery.done.len() as u64;
+                if release(parts, leadership, queue, group, redelivery).await? {
+                    *rejected = Rejected { below, count };
+                }
+                has_more = true;
+            }
+        }
+        Ok(has_more)
+    }
+}
+
+/// Stores the copies of deferred messages. Returns false if an operator has removed one of these messages meanwhile.
+pub(super) async fn release<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &mut Leadership,
+    queue: PopQueue,
+    recipient: &str,
+    redelivery: Redelivery,
+) -> Result<bool, Error> {
+    if redelivery.done.is_empty() {
+        return Ok(true);
+    }
+    let lock = leadership.lock_copies().await;
+    let present = parts.replica.state().deferred.get(&queue.group, &queue.topic, queue.queue_id);
+    if !present.is_some_and(|present| redelivery.done.iter().all(|offset| present.contains(*offset))) {
+        return Ok(false);
+    }
+    redelivery.open_queues(parts.retries, recipient).await?;
+    let change =
+        Change::new::<Deferred>(&DeferredCommand::Remove { queue, offsets: redelivery.done.clone() })?;
+    redelivery.write(&lock, parts.replica, change).await.map(|()| true)
+}

@@ -1,0 +1,136 @@
+//! Decides what a reader does with each message of a queue.
+//!
+//! *Invariant 17* of ARCHITECTURE.md: a reader passes a message that its consumer group is owed only after the log has
+//! recorded that message as deferred.
+
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+
+use crate::clients::Subscriptions;
+use crate::consume::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
+use crate::queue::kind::QueueKind;
+use crate::state::{Family, State};
+
+/// If several reasons apply to a message that the reader does not take, the last variant among them wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    Take,
+    /// The consumer group is not owed the message.
+    Pass,
+    /// The reader goes on, and the message stays owed.
+    Defer,
+    /// The reader stops before the message.
+    Wait,
+}
+
+/// The filter of other consumers of the reader's consumer group.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Rival {
+    pub(super) filter: Filter,
+    /// The filter counts for the messages before this physical offset.
+    pub(super) below: u64,
+    pub(super) verdict: Verdict,
+}
+
+/// The retries that a reader takes.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum RetryFilter {
+    /// The queue has the retries of one topic.
+    OfTopic(Filter),
+    /// The queue has the retries of all topics, and each has to match the subscription to its own topic.
+    ByOrigin(Arc<Subscriptions>),
+}
+
+/// The rules for one read besides the reader's own filter.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Sieve {
+    pub(super) rivals: Vec<Rival>,
+    /// Set for a retry queue, together with the verdict for the retries that the reader does not take.
+    pub(super) retries: Option<(RetryFilter, Verdict)>,
+}
+
+impl Sieve {
+    pub(crate) fn none() -> &'static Self {
+        static NONE: Sieve = Sieve { rivals: Vec::new(), retries: None };
+        &NONE
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rivals.is_empty() && self.retries.is_none()
+    }
+}
+
+/// Returns true if a consumer that pulls takes a retry of a message from the topic `origin`.
+pub(super) fn takes_retry(
+    state: &State,
+    group: &str,
+    own: &Subscriptions,
+    origin: &str,
+    record: &RecordView<'_>,
+    work: &mut usize,
+) -> bool {
+    let takes = match own.filter(origin) {
+        Some(filter) => filter.matches_record(record, work),
+        // Clients can name any origin. Only a topic that the consumer group has read can have been dropped.
+        None => !state.offsets.has_begun(group, origin),
+    };
+    // A retry does not tell whether its message was read through a light queue or among dead letters.
+    let hides_origin = |topic| {
+        matches!(QueueKind::of(state, topic, 0), QueueKind::LightQueue | QueueKind::DeadLetters { .. })
+    };
+    takes || own.topics().any(hides_origin)
+}
+
+/// Everything that decides about the messages of one search.
+#[derive(Clone, Copy)]
+pub(crate) struct Judge<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) group: &'a str,
+    pub(crate) filter: &'a Filter,
+    pub(crate) sieve: &'a Sieve,
+    /// Set if the reader's consumer group shares the queue with lanes or with a base group.
+    pub(crate) family: Option<&'a Family>,
+}
+
+impl Judge<'_> {
+    pub(crate) fn takes_all(&self) -> bool {
+        matches!(self.filter, Filter::All) && self.sieve.retries.is_none() && self.family.is_none()
+    }
+
+    /// Returns the verdict that the tags code in a ConsumeQueue unit allows; `None` if the record has to be read.
+    pub(crate) fn verdict_by_code(&self, code: i64) -> Option<Verdict> {
+        let is_excluded = |rival: &Rival| rival.filter.match_tags_code(code) == TagsCodeMatch::No;
+        match self.filter.match_tags_code(code) {
+            TagsCodeMatch::Yes if self.family.is_none() && self.sieve.retries.is_none() => {
+                Some(Verdict::Take)
+            }
+            TagsCodeMatch::No if self.sieve.rivals.iter().all(is_excluded) => Some(Verdict::Pass),
+            _ => None,
+        }
+    }
+
+    /// Adds the estimated CPU cost to `work`.
+    pub(crate) fn verdict(&self, bytes: &[u8], work: &mut usize) -> Verdict {
+        *work += RECORD_PARSE_COST;
+        let Ok(record) = RecordView::parse(bytes) else { return Verdict::Pass };
+        if self.family.is_some_and(|family| family.owner_of(&record, work) != self.group) {
+            return Verdict::Pass;
+        }
+        if !self.filter.matches_record(&record, work) {
+            let position = record.physical_offset().cast_unsigned();
+            let rivals = self.sieve.rivals.iter().filter(|rival| position < rival.below);
+            let matching = rivals.filter(|rival| rival.filter.matches_record(&record, work));
+            return matching.map(|rival| rival.verdict).max().unwrap_or(Verdict::Pass);
+        }
+        let Some((retries, otherwise)) = &self.sieve.retries else { return Verdict::Take };
+        let takes = match retries {
+            RetryFilter::OfTopic(filter) => filter.matches_record(&record, work),
+            RetryFilter::ByOrigin(own) => record
+                .property(names::RETRY_TOPIC)
+                .is_none_or(|origin| takes_retry(self.state, self.group, own, origin, &record, work)),
+        };
+        if takes { Verdict::Take } else { *otherwise }
+    }
+}

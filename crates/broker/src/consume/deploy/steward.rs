@@ -1,0 +1,64 @@
+//! [`Steward`]: the leader's task for deployments and lanes.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::lanes::{LaneKeeper, forget_passed_rules};
+use super::parts::StewardParts;
+use super::release::Releases;
+use super::watch::Watch;
+use crate::clients::Connection;
+use crate::error::Error;
+use crate::leader::{LeaderTask, Leadership};
+use crate::observe::tasks::Task;
+use crate::state::DEPLOYMENT_FEATURE_LEVEL;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct Steward<'a, C: Connection>(pub(crate) StewardParts<'a, C>);
+
+impl<C: Connection> LeaderTask for Steward<'_, C> {
+    async fn lead(&self, mut leadership: Leadership) {
+        let Self(parts) = self;
+        let mut watch = Watch::new(parts.replica);
+        let mut releases = Releases::default();
+        let mut keeper = LaneKeeper::new();
+        loop {
+            let mut has_more = false;
+            if parts.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {
+                let step = parts.replica.tasks().begin(Task::Deployments);
+                // One consumer group that fails holds up no other.
+                let mut finish = |group: &str, outcome: Result<bool, Error>| {
+                    has_more |= outcome.unwrap_or_else(|error| {
+                        step.fail(format!("the consumer group {group}: {error}"));
+                        false
+                    });
+                    step.advance();
+                };
+                for group in watch.groups(parts) {
+                    finish(&group, Box::pin(watch.update(parts, &leadership, &group)).await.map(|()| false));
+                }
+                for group in releases.groups(parts.replica) {
+                    // The messages of an ended lane go to its base group.
+                    if parts.replica.state().groups.get(&group).is_some_and(|known| !known.is_ended_lane()) {
+                        finish(&group, Box::pin(releases.advance(parts, &mut leadership, &group)).await);
+                    }
+                }
+                for lane in keeper.lanes(parts.replica) {
+                    finish(&lane.name, Box::pin(keeper.advance(parts, &mut leadership, &lane)).await);
+                }
+                for family in parts.replica.state().lanes.all() {
+                    let outcome = Box::pin(forget_passed_rules(parts, &mut leadership, &family)).await;
+                    finish(&family.base, outcome.map(|()| false));
+                }
+                watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));
+            }
+            if has_more {
+                tokio::task::yield_now().await;
+            } else {
+                sleep(ROUND_INTERVAL).await;
+            }
+        }
+    }
+}

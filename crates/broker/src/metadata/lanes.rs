@@ -1,0 +1,194 @@
+//! The rules for creating, changing, ending and deleting lanes.
+
+use std::sync::Arc;
+
+use raftmq_message::topic::{is_system_group, retry_topic};
+use raftmq_raft::{Change, Purpose};
+
+use crate::clients::SubscriptionLookup;
+use crate::consume::filter::Filter;
+use crate::consume::locks::QueueLockManager;
+use crate::consume::offsets::PendingOffsets;
+use crate::consume::owed::{Backlog, Retries, topics_of};
+use crate::consume::readers::Protocol;
+use crate::error::Error;
+use crate::leader::{Entry, Leadership};
+use crate::replica::Replica;
+use crate::state::delivery_attributes::{LANE_ENDED, LANE_IDLE_MS, LANE_RULE, Lane};
+use crate::state::{
+    GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule, Lanes, State, SubscriptionGroup,
+};
+
+/// Each message that a consumer group of a family reads is tested against the rules of at most this many lanes.
+const LANES_PER_BASE_MAX: usize = 64;
+/// A lane can have this many rules whose messages are not consumed yet, or are kept for resets.
+const LANE_RULES_MAX: usize = 8 * LANE_RULES_KEPT;
+
+fn refusal<T>(reason: String) -> Result<T, Error> {
+    Err(Error::ChangeRejected(reason))
+}
+
+/// Checks changes of consumer groups against the rules of lanes.
+pub(crate) struct LaneChecks {
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
+    pub(crate) offsets: Arc<PendingOffsets>,
+    pub(crate) locks: Arc<QueueLockManager>,
+}
+
+impl LaneChecks {
+    /// Checks that a consumer group may change from `before` to `after`.
+    pub(super) fn check(
+        &self,
+        before: Option<&SubscriptionGroup>,
+        after: &SubscriptionGroup,
+    ) -> Result<(), Error> {
+        let state = self.replica.state();
+        let name = &after.name;
+        let family = state.lanes.family_of(name);
+        if (after.consume_message_orderly || after.lite().is_some())
+            && (family.is_some() || after.lane().is_some())
+        {
+            return refusal(format!(
+                "{name} cannot be orderly or consume lite topics, because it is a lane or has lanes"
+            ));
+        }
+        let Some(lane) = after.lane() else {
+            return match [LANE_RULE, LANE_IDLE_MS, LANE_ENDED]
+                .iter()
+                .any(|key| after.attributes.contains_key(*key))
+            {
+                true => refusal(format!("{name} is not a lane: name its base group when you create it")),
+                false => Ok(()),
+            };
+        };
+        let earlier = before.and_then(SubscriptionGroup::lane);
+        let is_same = |earlier: Lane<'_>| earlier.rule == lane.rule && earlier.has_ended == lane.has_ended;
+        match earlier {
+            Some(earlier) if is_same(earlier) => return Ok(()),
+            Some(earlier) if earlier.has_ended => {
+                return refusal(format!(
+                    "the lane {name} has ended for good: create a lane with another name"
+                ));
+            }
+            Some(_)
+                if !lane.has_ended
+                    && family.is_some_and(|family| family.rule_count(name) >= LANE_RULES_MAX) =>
+            {
+                return refusal(format!(
+                    "the lane {name} has {LANE_RULES_MAX} rules with unconsumed messages: let it and {} catch up first",
+                    lane.base
+                ));
+            }
+            Some(_) => {}
+            None => self.check_base(name, lane)?,
+        }
+        check_rule(name, lane.rule)?;
+        [lane.base, name].into_iter().try_for_each(|group| self.check_consumers(group, lane.has_ended))
+    }
+
+    fn check_base(&self, name: &str, lane: Lane<'_>) -> Result<(), Error> {
+        let state = self.replica.state();
+        let base = lane.base;
+        let Some(settings) = state.groups.get(base).filter(|_| !is_system_group(base)) else {
+            return refusal(format!(
+                "the base group {base} does not exist: create it before its lane {name}"
+            ));
+        };
+        if let Some(other) = settings.lane() {
+            return refusal(format!("{base} is a lane itself: use its base group {}", other.base));
+        }
+        if settings.consume_message_orderly || settings.lite().is_some() {
+            return refusal(format!("{base} is orderly, and a lane would break the order of its keys"));
+        }
+        if state.lanes.family_of(base).is_some_and(|family| family.lanes().count() >= LANES_PER_BASE_MAX) {
+            return refusal(format!("{base} has {LANES_PER_BASE_MAX} lanes already: end one of them first"));
+        }
+        Ok(())
+    }
+
+    /// Checks that the running consumers of a base group or of a lane can work with a change of the rules.
+    fn check_consumers(&self, group: &str, is_ending: bool) -> Result<(), Error> {
+        let Some(audience) = self.subscriptions.audience(group, None) else { return Ok(()) };
+        if self.locks.has_locks(group) {
+            return refusal(format!(
+                "{group} has orderly consumers, and a change of lanes would break the order of their keys"
+            ));
+        }
+        let retries = retry_topic(group);
+        let is_pulled = |topic: &str| self.offsets.readers.reads(Protocol::Pull, group, topic);
+        let mut without_retries = audience.parties.iter().filter(|party| party.get(&retries).is_none());
+        if !is_ending
+            && (audience.is_broadcasting() || without_retries.any(|party| party.topics().any(is_pulled)))
+        {
+            return refusal(format!(
+                "{group} has broadcasting or pull consumers, which read no retries and so cannot take over the messages \
+                 of an ended lane: use push or simple consumers"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn check_rule(name: &str, rule: &str) -> Result<(), Error> {
+    if rule.trim().is_empty() {
+        return refusal(format!("the lane {name} needs a rule: a percentage, or an SQL92 expression"));
+    }
+    let invalid =
+        |reason: String| Error::ChangeRejected(format!("the rule of the lane {name} is invalid: {reason}"));
+    if !rule.trim().ends_with('%') {
+        Filter::parse(rule, Some("SQL92")).map_err(|error| invalid(error.to_string()))?;
+    }
+    LaneRule::parse(rule).map(drop).map_err(invalid)
+}
+
+/// Stores the settings of a lane in one change with its rule, which applies from the position of that change on.
+pub(super) async fn store_lane(
+    replica: &Arc<Replica>,
+    group: &SubscriptionGroup,
+    lane: Lane<'_>,
+) -> Result<(), Error> {
+    let rule = (!lane.has_ended).then(|| lane.rule.to_owned());
+    let command = LaneCommand::SetRule { base: lane.base.to_owned(), lane: group.name.clone(), rule };
+    let change = Change::new::<Groups>(&GroupCommand::Put(group.clone()))?.with_command::<Lanes>(&command)?;
+    Leadership::current(replica)?.write(Entry::Change(Purpose::Ordinary, change)).in_time().await.map(drop)
+}
+
+/// Checks that the deletion of a consumer group leaves no message of a lane without an owner.
+pub(super) async fn check_deletion(retries: &Arc<Retries>, name: &str) -> Result<(), Error> {
+    let state: &State = retries.replica.state();
+    let family = state.lanes.family_of(name);
+    let group = state.groups.get(name);
+    let Some(lane) = group.as_ref().and_then(|group| group.lane()) else {
+        return match family
+            .as_ref()
+            .and_then(|family| family.lanes().find(|lane| family.end_of(lane).is_none()))
+        {
+            Some(lane) => refusal(format!("{name} has the lane {lane}: end that lane first")),
+            None => Ok(()),
+        };
+    };
+    let base = lane.base;
+    if !lane.has_ended {
+        return refusal(format!(
+            "{name} is a lane of {base}: end it first, so that {base} gets its messages"
+        ));
+    }
+    let lane_name = name.to_owned();
+    let has_retries = move |retries: &Retries| {
+        let replica = &*retries.replica;
+        let queues = topics_of(replica, &lane_name)
+            .into_iter()
+            .flat_map(|topic| retries.queues_of(&lane_name, &topic));
+        let mut lags =
+            queues.map(|queue| Backlog::replicated(replica, &lane_name, &queue.topic, queue.queue_id).lag());
+        Ok(lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
+    };
+    if state.groups.has(base) && (family.is_some() || retries.read(has_retries).await?) {
+        return refusal(format!(
+            "the lane {name} is still handing its messages and retries back: try again when the consumers of {base} have \
+             caught up"
+        ));
+    }
+    Ok(())
+}

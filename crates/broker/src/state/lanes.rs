@@ -1,0 +1,207 @@
+//! The table of the rules of lanes, each with the position in the log from which it applies. A base group and its lanes are a
+//! *family*. The rules decide for each message which one consumer group of the family owns it, and the answer never changes
+//! while a consumer group of the family has yet to pass that message.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::RwLock;
+use raftmq_message::RecordView;
+use raftmq_raft::{FeatureLevel, Table};
+use raftmq_store::StoreError;
+use raftmq_world::hash::HashMap;
+use serde::{Deserialize, Serialize};
+
+use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
+use super::lane_rule::LaneRule;
+
+/// A lane keeps this many rules although its family has passed their messages, so that a reset finds the same owners.
+pub(crate) const LANE_RULES_KEPT: usize = 32;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LaneCommand {
+    /// Gives a lane a rule from the position of this command on. `None` ends the lane.
+    SetRule { base: String, lane: String, rule: Option<String> },
+    /// Says that the whole family has passed the messages before a physical offset. The lanes that had ended there are
+    /// removed, and so are the oldest rules of the others.
+    Forget { base: String, before: u64 },
+}
+
+/// The rule of a lane from one physical offset on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct LaneEpoch {
+    from: u64,
+    text: Option<String>,
+    #[serde(skip)]
+    rule: Option<LaneRule>,
+}
+
+impl LaneEpoch {
+    fn new(from: u64, text: Option<String>) -> Self {
+        Self { from, rule: text.as_deref().and_then(|text| LaneRule::parse(text).ok()), text }
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Family {
+    pub base: String,
+    /// The epochs of each lane, oldest first. The first lane by name whose rule matches a message owns it.
+    lanes: BTreeMap<String, Vec<LaneEpoch>>,
+}
+
+impl Family {
+    pub fn lanes(&self) -> impl Iterator<Item = &str> {
+        self.lanes.keys().map(String::as_str)
+    }
+
+    /// Returns the physical offset before which a lane owns no message.
+    pub(crate) fn start_of(&self, lane: &str) -> Option<u64> {
+        Some(self.lanes.get(lane)?.first()?.from)
+    }
+
+    /// Returns the physical offset at which a lane has ended.
+    pub(crate) fn end_of(&self, lane: &str) -> Option<u64> {
+        end_of(self.lanes.get(lane)?)
+    }
+
+    pub(crate) fn rule_count(&self, lane: &str) -> usize {
+        self.lanes.get(lane).map_or(0, Vec::len)
+    }
+
+    /// Returns the lowest physical offset with which [`LaneCommand::Forget`] would remove something.
+    pub(crate) fn next_to_forget(&self) -> Option<u64> {
+        let of_lane = |epochs: &Vec<LaneEpoch>| {
+            end_of(epochs).or_else(|| (epochs.len() > LANE_RULES_KEPT).then(|| epochs[1].from))
+        };
+        self.lanes.values().filter_map(of_lane).min()
+    }
+
+    /// Returns the consumer group that owns a message. Adds the estimated CPU cost to `work`.
+    pub fn owner_of(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
+        let position = record.physical_offset().cast_unsigned();
+        let mut lanes = self.lanes.iter();
+        let owner = lanes.find(|(lane, epochs)| {
+            let epoch = epochs[..epochs.partition_point(|epoch| epoch.from <= position)].last();
+            epoch.and_then(|epoch| epoch.rule.as_ref()).is_some_and(|rule| rule.matches(lane, record, work))
+        });
+        owner.map_or(&self.base, |(lane, _)| lane)
+    }
+}
+
+fn end_of(epochs: &[LaneEpoch]) -> Option<u64> {
+    epochs.last().filter(|last| last.text.is_none()).map(|last| last.from)
+}
+
+/// Returns the number of a lane's oldest epochs that are not needed once its family has passed a physical offset.
+fn forgotten_count(epochs: &[LaneEpoch], before: u64) -> usize {
+    if end_of(epochs).is_some_and(|end| end <= before) {
+        return epochs.len();
+    }
+    let passed = epochs.partition_point(|epoch| epoch.from <= before).saturating_sub(1);
+    passed.min(epochs.len().saturating_sub(LANE_RULES_KEPT))
+}
+
+#[derive(Debug, Default)]
+pub struct Lanes {
+    /// Each family under the name of its base group, and under those of its lanes.
+    families: RwLock<HashMap<String, Arc<Family>>>,
+    /// Changes with every command, and is 0 until the first one.
+    version: AtomicU64,
+}
+
+impl Lanes {
+    /// A search that finds the same version before and after it has used the right rules for all its messages.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Returns the family of a base group or of a lane. An ended lane leaves its family once nothing is owed to it.
+    pub fn family_of(&self, group: &str) -> Option<Arc<Family>> {
+        if self.version() == 0 { None } else { self.families.read().get(group).cloned() }
+    }
+
+    /// Returns all families, sorted by their base groups.
+    pub fn all(&self) -> Vec<Arc<Family>> {
+        let families = self.families.read();
+        let of_bases = families.iter().filter(|(name, family)| **name == family.base);
+        let mut all: Vec<_> = of_bases.map(|(_, family)| family.clone()).collect();
+        all.sort_by(|one, other| one.base.cmp(&other.base));
+        all
+    }
+
+    fn change_family(&self, base: &str, change: impl FnOnce(&mut BTreeMap<String, Vec<LaneEpoch>>)) {
+        let mut families = self.families.write();
+        let mut lanes = families.remove(base).map(|old| old.lanes.clone()).unwrap_or_default();
+        lanes.keys().for_each(|lane| drop(families.remove(lane)));
+        change(&mut lanes);
+        lanes.retain(|_, epochs| !epochs.is_empty());
+        insert(&mut families, Family { base: base.to_owned(), lanes });
+        self.version.fetch_add(1, Ordering::AcqRel);
+    }
+}
+
+fn insert(families: &mut HashMap<String, Arc<Family>>, family: Family) {
+    let family = Arc::new(family);
+    for name in family.lanes().chain(family.lanes().next().map(|_| family.base.as_str())) {
+        families.insert(name.to_owned(), family.clone());
+    }
+}
+
+impl Table for Lanes {
+    const ID: u8 = 30;
+    const NAME: &'static str = "lanes";
+    const IMAGE_VERSION: u8 = 1;
+    type Command = LaneCommand;
+    type Outcome = ();
+    type Image = Vec<Family>;
+
+    fn level(_: &LaneCommand) -> FeatureLevel {
+        DEPLOYMENT_FEATURE_LEVEL
+    }
+
+    fn apply(&self, command: LaneCommand) -> Result<(), StoreError> {
+        self.apply_at(command, 0)
+    }
+
+    fn apply_at(&self, command: LaneCommand, physical_offset: u64) -> Result<(), StoreError> {
+        match command {
+            LaneCommand::SetRule { base, lane, rule } => self.change_family(&base, |lanes| {
+                let epochs = lanes.entry(lane).or_default();
+                let present = epochs.last().and_then(|last| last.text.as_ref());
+                if present != rule.as_ref() && end_of(epochs).is_none() {
+                    epochs.push(LaneEpoch::new(physical_offset, rule));
+                }
+            }),
+            LaneCommand::Forget { base, before } => self.change_family(&base, |lanes| {
+                lanes.values_mut().for_each(|epochs| drop(epochs.drain(..forgotten_count(epochs, before))));
+            }),
+        }
+        Ok(())
+    }
+
+    fn has_image(&self) -> bool {
+        !self.families.read().is_empty()
+    }
+
+    fn capture_image(&self) -> impl FnOnce() -> Vec<Family> + Send + Sync + 'static {
+        let all = self.all();
+        move || all.into_iter().map(Arc::unwrap_or_clone).collect()
+    }
+
+    fn restore(&self, image: Vec<Family>) -> Result<(), StoreError> {
+        let mut families = self.families.write();
+        if families.is_empty() && image.is_empty() {
+            return Ok(());
+        }
+        families.clear();
+        for mut family in image {
+            for epoch in family.lanes.values_mut().flatten() {
+                *epoch = LaneEpoch::new(epoch.from, epoch.text.take());
+            }
+            insert(&mut families, family);
+        }
+        self.version.fetch_add(1, Ordering::AcqRel);
+        Ok(())
+    }
+}

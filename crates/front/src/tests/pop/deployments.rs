@@ -1,0 +1,282 @@
+//! Tests consumer groups whose consumers subscribe differently, are slowed down or are drained.
+
+use raftmq_broker::consume::resets::OffsetTarget;
+use raftmq_broker::metadata::GroupChange;
+use raftmq_broker::state::delivery_attributes::{PAUSED, RATE_LIMIT};
+
+use super::*;
+
+/// A consumer that pulls queue 0 of its topics with the filters of its heartbeat.
+pub(super) struct Puller {
+    pub(super) client: Client,
+    group: &'static str,
+}
+
+impl Puller {
+    /// Joins a consumer group as a push consumer, which also reads the group's retries.
+    pub(super) async fn push(f: &Fixture, group: &'static str, id: &str, topics: &[(&str, &str)]) -> Self {
+        let retries = format!("%RETRY%{group}");
+        Self::join(f, group, id, &[topics, &[(&retries, "*")]].concat()).await
+    }
+
+    pub(super) async fn join(f: &Fixture, group: &'static str, id: &str, topics: &[(&str, &str)]) -> Self {
+        let subscriptions: Vec<_> = topics.iter().map(|(topic, filter)| (*topic, *filter, 1)).collect();
+        let mut client = f.client().await;
+        client.call_ok(heartbeat(id, consumer(group, &subscriptions))).await;
+        Self { client, group }
+    }
+
+    /// Returns the bodies and the next offset of one pull.
+    pub(super) async fn pull(&mut self, topic: &str, offset: i64, hold_ms: i64) -> (Vec<String>, i64) {
+        let command = pull(topic, offset, hold_ms, "");
+        let header = PullHeader::decode(&command).unwrap();
+        let header = PullHeader {
+            consumer_group: self.group.into(),
+            sys_flag: header.sys_flag & 2,
+            subscription: None,
+            sub_version: 1,
+            ..header
+        };
+        let answer = self.client.call(Command::request(request::PULL_MESSAGE, header.to_ext())).await;
+        let next = PullResponse::decode(&answer).unwrap_or_else(|_| panic!("{answer:?}")).next_begin_offset;
+        let records: Vec<_> = RecordIter::new(&answer.body).map(Result::unwrap).collect();
+        assert!(records.iter().all(|record| record.reconsume_times() == 0), "no attempt is used up");
+        (records.iter().map(|record| String::from_utf8(record.body().to_vec()).unwrap()).collect(), next)
+    }
+
+    /// Pulls until it has this many messages.
+    pub(super) async fn collect(&mut self, topic: &str, mut offset: i64, count: usize) -> Vec<String> {
+        let mut all = Vec::new();
+        for _ in 0..60 {
+            let (bodies, next) = self.pull(topic, offset, 500).await;
+            all.extend(bodies);
+            offset = next;
+            if all.len() >= count {
+                break;
+            }
+        }
+        all
+    }
+
+    pub(super) async fn commit(&mut self, topic: &str, offset: i64) {
+        let offset = offset.to_string();
+        let fields =
+            [("consumerGroup", self.group), ("topic", topic), ("queueId", "0"), ("commitOffset", &offset)];
+        self.client
+            .call_ok(Command::request(request::UPDATE_CONSUMER_OFFSET, fields.into_iter().collect()))
+            .await;
+    }
+}
+
+pub(super) fn lag(f: &Fixture, group: &str) -> u64 {
+    let lags = raftmq_broker::observe::lag::consumer_lags(&f.broker.context.replica);
+    lags.iter().filter(|lag| lag.group == group).map(|lag| lag.messages).sum()
+}
+
+pub(super) async fn change(f: &Fixture, group: &str, attributes: &[(&str, &str)]) -> Result<(), String> {
+    let mut change = GroupChange::new(group);
+    attributes.iter().for_each(|(name, value)| change.attributes.set(name, value));
+    f.broker.context.broker.consumer_groups().change_group(&change).await.map_err(|error| error.to_string())
+}
+
+fn pop_with(expression: &str, poll_time: i64) -> PopHeader {
+    PopHeader {
+        expression: Some(expression.into()),
+        expression_type: Some("TAG".into()),
+        poll_time,
+        ..pop_of(32)
+    }
+}
+
+fn has_departed(f: &Fixture) -> bool {
+    f.state
+        .deployments
+        .get("G")
+        .is_some_and(|known| known.filters.iter().any(|filter| filter.departure.is_some()))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_that_only_the_new_version_matches_arrives_after_the_deployment_and_a_restart() {
+    let (f, _) = start_with(&["paid", "refund", "other", "paid"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "paid")]).await;
+    let _new = Puller::push(&f, "G", "new", &[("T", "paid || refund")]).await;
+    assert_eq!(old.pull("T", 0, 0).await, (vec!["paid".into(), "paid".into()], 4));
+    old.commit("T", 4).await;
+    assert_eq!(lag(&f, "G"), 1);
+    f.wait_until(|f| f.state.deployments.has("G")).await;
+
+    // The new leader has not heard of the new version yet.
+    let f = f.restart().await;
+    f.client().await.store(&["refund"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "paid")]).await;
+    assert_eq!(old.pull("T", 4, 0).await, (vec![], 5));
+    old.commit("T", 5).await;
+    assert_eq!(lag(&f, "G"), 2);
+    let mut new = Puller::push(&f, "G", "new", &[("T", "paid || refund")]).await;
+    drop(old);
+    assert_eq!(new.collect("%RETRY%G", 0, 2).await, ["refund", "refund"]);
+    new.commit("%RETRY%G", 2).await;
+    assert_eq!(lag(&f, "G"), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_without_retries_waits_and_a_rollback_leaves_its_messages_owed_until_they_are_discarded() {
+    let (f, mut producer) = start_with(&["paid", "refund", "paid"]).await;
+    let mut old = Puller::join(&f, "G", "old", &[("T", "paid")]).await;
+    let new = Puller::join(&f, "G", "new", &[("T", "paid || refund")]).await;
+    assert_eq!(old.pull("T", 0, 0).await, (vec!["paid".into()], 1));
+    assert_eq!(old.pull("T", 1, 100).await, (vec![], 1));
+    f.wait_until(|f| f.state.deployments.has("G")).await;
+    drop(new);
+    f.wait_until(has_departed).await;
+    producer.store(&["refund"]).await;
+    assert_eq!(old.pull("T", 1, 0).await, (vec!["paid".into()], 4));
+    old.commit("T", 4).await;
+    assert_eq!(lag(&f, "G"), 1, "the refund from after the rollback is not owed");
+    f.broker.context.broker.resets().discard_deferred("G", Some("T")).await.unwrap();
+    assert_eq!(lag(&f, "G"), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pull_consumer_gets_only_the_retries_that_it_subscribes_to() {
+    let (f, _) = start_with(&["refund"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "paid")]).await;
+    let mut new = Puller::push(&f, "G", "new", &[("T", "*")]).await;
+    old.pull("T", 0, 0).await;
+    old.commit("T", 1).await;
+    drop(old);
+    f.wait_until(|f| f.group.store().queue("%RETRY%G", 0).is_some()).await;
+    for topics in [&[("T", "paid")][..], &[("U", "*")]] {
+        let mut other = Puller::push(&f, "G", "other", topics).await;
+        let end = f.group.store().queue("%RETRY%G", 0).unwrap().max_offset().cast_signed();
+        assert_eq!(other.pull("%RETRY%G", end - 1, 0).await, (vec![], end));
+        other.commit("%RETRY%G", end).await;
+        assert_eq!(lag(&f, "G"), 1);
+        drop(other);
+        assert_eq!(new.collect("%RETRY%G", end, 1).await, ["refund"]);
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pops_defer_messages_and_retries_that_their_filter_rejects() {
+    let (f, _) = start_with(&["paid", "refund", "other"]).await;
+    let mut old = Puller::join(&f, "G", "old", &[("T", "paid")]).await;
+    let mut new = Puller::join(&f, "G", "new", &[("T", "refund")]).await;
+    let paid = old.client.pop(pop_with("paid", 0)).await;
+    assert_eq!(bodies(&paid), ["paid"]);
+    old.client.call_ok(paid[0].release()).await;
+    drop(old);
+    let refund = new.client.pop(pop_with("refund", 8000)).await;
+    assert_eq!((bodies(&refund), refund[0].reconsume_times), (vec!["refund"], 0));
+    new.client.call_ok(refund[0].acknowledgement()).await;
+    f.wait_until(|f| f.state.pops.count() == 0).await;
+    assert!(new.client.pop(pop_with("refund", 300)).await.is_empty());
+    assert_eq!(lag(&f, "G"), 1);
+    drop(new);
+    let again = f.client().await.pop(pop_with("paid", 8000)).await;
+    assert_eq!((bodies(&again), again[0].reconsume_times), (vec!["paid"], 1));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orderly_pop_leaves_a_message_to_the_consumer_that_waits_behind_it() {
+    let (f, mut producer) = start_with(&["other"]).await;
+    let mut old = Puller::join(&f, "G", "old", &[("T", "paid")]).await;
+    let mut new = Puller::join(&f, "G", "new", &[("T", "paid || refund")]).await;
+    for (consumer, filter) in [(&mut old, "paid"), (&mut new, "paid || refund")] {
+        let header = PopHeader { order: true, max_msg_nums: 1, ..pop_with(filter, 8000) };
+        consumer.client.write([Command::request(request::POP_MESSAGE, header.to_ext())]).await;
+        f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(1)).await;
+    }
+    producer.store(&["refund", "paid"]).await;
+    let refund = new.client.read_popped().await;
+    assert_eq!(bodies(&refund), ["refund"]);
+    new.client.call_ok(refund[0].acknowledgement()).await;
+    assert_eq!(bodies(&old.client.read_popped().await), ["paid"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn added_topic_gets_offsets_in_all_queues_and_a_dropped_one_can_lose_them() {
+    let (f, mut producer) = start_with(&["a"]).await;
+    producer.call_ok(send("U", "added")).await;
+    let _old = Puller::push(&f, "G", "old", &[("T", "*")]).await;
+    let new = Puller::push(&f, "G", "new", &[("T", "*"), ("U", "*")]).await;
+    f.wait_until(|f| (0..4).all(|queue_id| f.state.offsets.get("G", "U", queue_id) == Some(0))).await;
+    let broker = &f.broker.context.broker;
+    let added = f.state.topics.get("U").unwrap();
+    assert!(broker.delete_offsets("G", &added).await.unwrap_err().to_string().contains("subscribe to U"));
+    drop(new);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").len() == 1).await;
+    assert_eq!(lag(&f, "G"), 1);
+    broker.delete_offsets("G", &added).await.unwrap();
+    assert_eq!((lag(&f, "G"), f.state.offsets.get("G", "U", 0)), (0, None));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_commit_does_not_undo_a_reset_but_a_seek_does() {
+    let (f, _) = start_with(&["a", "b", "c"]).await;
+    let mut consumer = Puller::join(&f, "G", "lite", &[("T", "*")]).await;
+    let topic = f.state.topics.get("T").unwrap();
+    f.broker
+        .context
+        .broker
+        .resets()
+        .reset_group_offsets("G", &topic, None, OffsetTarget::End, true)
+        .await
+        .unwrap();
+    assert_eq!(consumer.pull("T", 1, 0).await.1, 3);
+    consumer.pull("T", 3, 0).await;
+    f.wait_until(|f| f.state.offsets.pending_reset("G", "T", 0).is_none()).await;
+    let f = f.restart().await;
+    let mut consumer = Puller::join(&f, "G", "lite", &[("T", "*")]).await;
+    consumer.commit("T", 1).await;
+    assert_eq!(f.state.offsets.get("G", "T", 0), Some(3));
+    consumer.pull("T", 0, 0).await;
+    consumer.commit("T", 1).await;
+    assert_eq!(f.state.offsets.get("G", "T", 0), Some(1));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_group_gets_nothing_and_a_limited_one_gets_short_answers() {
+    let (f, mut client) = start_with(&["a", "b", "c", "d"]).await;
+    let mut puller = Puller::push(&f, "G", "one", &[("T", "*")]).await;
+    change(&f, "G", &[(PAUSED, "true")]).await.unwrap();
+    assert_eq!(puller.pull("T", 0, 100).await, (vec![], 0));
+    assert!(client.has_nothing_to_pop(false).await);
+    change(&f, "G", &[(PAUSED, "false"), (RATE_LIMIT, "20")]).await.unwrap();
+    assert_eq!(puller.collect("T", 0, 1).await, ["a"]);
+    assert_eq!(puller.collect("T", 1, 3).await, ["b", "c", "d"]);
+    assert_eq!(bodies(&client.pop(pop_of(32)).await), ["a"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drained_consumer_keeps_its_queues_until_it_has_finished_its_messages() {
+    let (f, mut producer) = start_with(&["a"]).await;
+    let mut drained = Puller::push(&f, "G", "drained", &[("T", "*")]).await;
+    let mut other = Puller::push(&f, "G", "other", &[("T", "*")]).await;
+    assert_eq!(drained.pull("T", 0, 0).await.1, 1);
+    let broker = &f.broker.context.broker;
+    let drain = GroupChange { drain: vec!["drained".into()], ..GroupChange::new("G") };
+    broker.consumer_groups().change_group(&drain).await.unwrap();
+    producer.store(&["b"]).await;
+    for _ in 0..8 {
+        assert_eq!(drained.pull("T", 1, 500).await, (vec![], 1));
+    }
+    assert_eq!(broker.assignable_consumers("G").len(), 2);
+    drained.commit("T", 1).await;
+    f.wait_until(|f| f.broker.context.broker.assignable_consumers("G") == ["other"]).await;
+    assert!(drained.client.has_nothing_to_pop(false).await);
+    assert_eq!(other.collect("T", 1, 1).await, ["b"]);
+    let undrain = GroupChange { undrain: drain.drain, ..GroupChange::new("G") };
+    broker.consumer_groups().change_group(&undrain).await.unwrap();
+    assert_eq!(broker.assignable_consumers("G").len(), 2);
+    assert!(f.state.groups.get("G").unwrap().attributes.is_empty());
+    f.stop().await;
+}

@@ -1,0 +1,107 @@
+//! Tests that each message belongs to exactly one of a base group and its lanes.
+
+use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_IDLE_MS, LANE_RULE};
+
+use super::deployments::{Puller, change, lag};
+use super::*;
+
+async fn delete(f: &Fixture, name: &str) -> Result<(), String> {
+    let deletion = GroupDeletion { name, with_offsets: true };
+    f.broker.context.broker.delete_group(deletion).await.map_err(|error| error.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_matching_rule_wins_from_its_own_position_on() {
+    let (f, mut producer) = start_with(&["x"]).await;
+    change(&f, "A", &[(LANE_BASE, "G"), (LANE_RULE, "TAGS = 'x'")]).await.unwrap();
+    change(&f, "B", &[(LANE_BASE, "G"), (LANE_RULE, "TAGS IN ('x', 'y')")]).await.unwrap();
+    producer.store(&["x", "y", "z"]).await;
+    change(&f, "A", &[(LANE_RULE, "TAGS = 'z'")]).await.unwrap();
+    producer.store(&["x", "y", "z"]).await;
+    let f = f.restart().await;
+    for (group, expected) in [("G", &["x", "z"][..]), ("A", &["x", "z"]), ("B", &["y", "x", "y"])] {
+        let (bodies, next) = Puller::push(&f, group, "one", &[("T", "*")]).await.pull("T", 0, 0).await;
+        assert_eq!((bodies, next), (expected.iter().map(ToString::to_string).collect(), 7), "{group}");
+    }
+    assert_eq!(f.broker.context.broker.queues().lane_start("A", "T", 0), Some(1));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ended_lane_hands_its_backlog_and_its_retries_back_and_gets_nothing() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    producer.store(&["consumed", "failed", "unread", "unwanted"]).await;
+    let mut base =
+        Puller::push(&f, "G", "stable", &[("T", "before || consumed || failed || unread || after")]).await;
+    assert_eq!(base.pull("T", 0, 0).await, (vec!["before".into()], 5));
+    base.commit("T", 5).await;
+    let of_lane = |header: PopHeader| PopHeader { consumer_group: "L".into(), ..header };
+    let mut held = producer.pop(of_lane(pop_of(2))).await;
+    held.iter_mut().for_each(|held| held.ack.consumer_group = "L".into());
+    assert_eq!(bodies(&held), ["consumed", "failed"]);
+    producer.call_ok(held[0].acknowledgement()).await;
+    let queue = raftmq_broker::state::PopQueue { group: "L".into(), topic: "T".into(), queue_id: 0 };
+    let popped_ms = f.state.pops.get("L", "T", 0).unwrap().get(2).unwrap().popped_ms;
+    let receipt = raftmq_broker::state::Receipt { offset: 2, popped_ms };
+    assert_eq!(f.broker.context.broker.pop_service().release_as_operator(queue, receipt).await, Ok(true));
+    assert!(delete(&f, "L").await.unwrap_err().contains("end it first"));
+    assert!(delete(&f, "G").await.unwrap_err().contains("has the lane L"));
+
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    producer.store(&["after"]).await;
+    assert!(producer.pop(of_lane(PopHeader { poll_time: 0, ..pop_of(32) })).await.is_empty());
+    assert_eq!(base.pull("T", 5, 0).await, (vec!["after".into()], 6));
+    base.commit("T", 6).await;
+    let mut handed_back = base.collect("%RETRY%G", 0, 2).await;
+    handed_back.sort();
+    assert_eq!(handed_back, ["failed", "unread"]);
+    f.wait_until(|f| f.state.lanes.all().is_empty() && f.state.offsets.get("L", "T", 0).is_none()).await;
+    assert_eq!(lag(&f, "L"), 0);
+    assert_eq!(Puller::push(&f, "L", "leftover", &[("T", "*")]).await.pull("T", 0, 0).await, (vec![], 0));
+    assert!(change(&f, "L", &[(LANE_RULE, "5%")]).await.unwrap_err().contains("ended for good"));
+    delete(&f, "L").await.unwrap();
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lane_without_consumers_ends_by_itself() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let mut base = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%"), (LANE_IDLE_MS, "3000")]).await.unwrap();
+    producer.store(&["stranded"]).await;
+    f.wait_until(|f| f.state.groups.get("L").unwrap().is_ended_lane()).await;
+    assert_eq!(base.collect("%RETRY%G", 0, 1).await, ["stranded"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lanes_that_cannot_work_are_refused_with_the_reason() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let orderly = SubscriptionGroupConfig {
+        group_name: "O".into(),
+        consume_message_orderly: true,
+        ..Default::default()
+    };
+    client.call_ok(put_group(&orderly)).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "5%")]).await.unwrap();
+    let mut lite = Puller::join(&f, "P", "lite", &[("T", "*")]).await;
+    lite.commit("T", 0).await;
+    for (base, rule, reason) in [
+        ("missing", "5%", "does not exist"),
+        ("L", "5%", "is a lane itself"),
+        ("O", "5%", "O is orderly"),
+        ("P", "5%", "read no retries"),
+        ("G", "", "needs a rule"),
+        ("G", "150%", "from 0 to 100"),
+        ("G", "a >", "is invalid"),
+    ] {
+        let refusal = change(&f, "new", &[(LANE_BASE, base), (LANE_RULE, rule)]).await.unwrap_err();
+        assert!(refusal.contains(reason), "{refusal}");
+    }
+    assert!(change(&f, "O", &[(LANE_RULE, "5%")]).await.unwrap_err().contains("is not a lane"));
+    let refusal =
+        client.call(put_group(&SubscriptionGroupConfig { group_name: "G".into(), ..orderly })).await;
+    assert!(refusal.remark.unwrap().contains("cannot be orderly"));
+    f.stop().await;
+}

@@ -1,0 +1,69 @@
+//! One member's part in the deployment of consumers: their subscriptions, lanes, drains and deferred messages.
+
+use std::collections::BTreeMap;
+
+use raftmq_api::{DeleteOffsets, DiscardDeferred, Drain, Lane, Problem, ProblemKind, Subscription};
+use raftmq_broker::state::SubscriptionGroup;
+
+use super::local::{LocalMember, problem_of};
+
+pub(super) fn lane_of(group: &SubscriptionGroup) -> Option<Lane> {
+    let lane = group.lane()?;
+    Some(Lane {
+        name: group.name.clone(),
+        base: lane.base.to_owned(),
+        rule: lane.rule.to_owned(),
+        idle_ms: lane.idle_time.map(|time| time.as_millis() as u64),
+        has_ended: lane.has_ended,
+    })
+}
+
+impl LocalMember {
+    /// Returns the lanes of a base group, including those that have ended.
+    pub(super) fn lanes_of(&self, base: &str) -> Vec<Lane> {
+        let groups = self.state().groups.all();
+        groups.iter().filter_map(|group| lane_of(group)).filter(|lane| lane.base == base).collect()
+    }
+
+    /// Returns each subscription that a consumer of a consumer group has, with all the consumers that have it.
+    pub(super) fn subscriptions_of(&self, group: &str) -> Vec<Subscription> {
+        let mut consumers: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for (party, ids) in self.broker().clients().parties(group) {
+            for data in party.all().iter().map(|known| &known.data) {
+                let key = (data.topic.clone(), data.expression_type.clone(), data.expression.clone());
+                consumers.entry(key).or_default().extend(ids.iter().cloned());
+            }
+        }
+        let subscription = |((topic, kind, expression), mut consumers): (_, Vec<String>)| {
+            consumers.sort_unstable();
+            Subscription { topic, kind, expression, consumers }
+        };
+        consumers.into_iter().map(subscription).collect()
+    }
+
+    pub(super) fn drains_of(&self, group: &SubscriptionGroup) -> Vec<Drain> {
+        let drained = self.broker().drained_consumers(&group.name);
+        let connected =
+            group.draining().filter(|id| self.broker().clients().consumer_client(&group.name, id).is_some());
+        connected
+            .map(|id| Drain { consumer: id.to_owned(), is_done: drained.iter().any(|done| done == id) })
+            .collect()
+    }
+
+    pub(super) async fn delete_offsets(&self, old: &DeleteOffsets) -> Result<(), Problem> {
+        self.leadership()?;
+        self.existing_group(&old.group)?;
+        let topic = self.existing_topic_or_light_queue(&old.topic)?;
+        if !self.broker().consume_progress().committed_topics(&old.group).contains(&old.topic) {
+            return Err(ProblemKind::NotFound.with(format!("{} has no offsets in {}", old.group, old.topic)));
+        }
+        self.broker().delete_offsets(&old.group, &topic).await.map_err(problem_of)
+    }
+
+    pub(super) async fn discard_deferred(&self, old: &DiscardDeferred) -> Result<(), Problem> {
+        self.leadership()?;
+        self.existing_group(&old.group)?;
+        old.topic.as_deref().map(|topic| self.existing_topic_or_light_queue(topic)).transpose()?;
+        self.broker().resets().discard_deferred(&old.group, old.topic.as_deref()).await.map_err(problem_of)
+    }
+}
