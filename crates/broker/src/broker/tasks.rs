@@ -8,10 +8,10 @@ use raftmq_raft::Role;
 
 use super::Broker;
 use crate::clients::Connection;
-use crate::consume::deploy::{Steward, StewardParts};
 use crate::consume::lite::LiteCleaner;
 use crate::consume::pop::PopTask;
 use crate::consume::start_marks::MarkWriter;
+use crate::consume::steward::{Steward, StewardParts};
 use crate::leader::{LeaderTask, Leadership, run_while_leading};
 use crate::observe::tasks::Task;
 use crate::produce::delay::TIMER_DROP_INTERVAL;

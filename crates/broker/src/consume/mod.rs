@@ -7,7 +7,8 @@
 //! | [`lite`] | subscriptions, offsets and expiry of lite topics |
 //! | [`filter`], [`filter_cache`] | subscription filters by tag or SQL92 expression, and a cache of them |
 //! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
-//! | [`deploy`] | subscriptions that differ, lanes, rate limits and drained consumers |
+//! | [`deploy`] | the rules for subscriptions that differ, lanes, rate limits and drained consumers |
+//! | `steward` | the leader's task that delivers what deployments and ended lanes leave |
 //! | [`locks`] | queue locks of orderly consumers |
 //! | [`owed`] | the backlog and the retries of each consumer group |
 //! | [`retry_queues`] | the owners of retry queues |
@@ -29,3 +30,4 @@ pub(crate) mod readers;
 pub mod resets;
 pub mod retry_queues;
 pub(crate) mod start_marks;
+pub(crate) mod steward;

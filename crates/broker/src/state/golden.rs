@@ -354,6 +354,8 @@ fn changes() -> Vec<(&'static str, Change)> {
         ),
         ("floors removed", change::<ResetFloors>(FloorCommand::Remove(sample_commits()))),
         ("floors set", change::<ResetFloors>(FloorCommand::Set(sample_commits()))),
+        ("deployment added", change::<Deployments>(NamedCommand::Add { value: sample_deployment(), max: 9 })),
+        ("deployment deleted", change::<Deployments>(NamedCommand::Delete { name: "g".into() })),
         ("deployment put", change::<Deployments>(NamedCommand::Put(sample_deployment()))),
         (
             "lane ruled",
@@ -505,7 +507,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        20,
+        24,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -149,7 +149,7 @@ fn insert(families: &mut HashMap<String, Arc<Family>>, family: Family) {
 }
 
 impl Table for Lanes {
-    const ID: u8 = 30;
+    const ID: u8 = 31;
     const NAME: &'static str = "lanes";
     const IMAGE_VERSION: u8 = 1;
     type Command = LaneCommand;

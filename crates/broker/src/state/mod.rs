@@ -33,9 +33,10 @@
 //! | [`Deferred`] | 27 | the messages that consumers have passed over although their consumer group is owed them |
 //! | [`ResetFloors`] | 28 | the offsets to which consumer groups were reset last |
 //! | [`Deployments`] | 29 | the consumer groups whose consumers disagree or are drained |
-//! | [`Lanes`] | 30 | the rules of lanes, with the positions from which they apply |
+//! | [`Lanes`] | 31 | the rules of lanes, with the positions from which they apply |
 //!
-//! The Raft layer uses the numbers 0 and 8, for its tables of members and of the roles that operators want for nodes.
+//! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
+//! doubts about clocks.
 //!
 //! To add a view, write a module that implements [`View`](raftmq_store::View) and add it to [`Views::new`].
 //! A view can read any property of a record, but those that it [declares](raftmq_store::View::properties) are extracted in a

@@ -456,16 +456,13 @@ fn held_pull(topic: &str, offset: i64, hold_ms: i64) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn held_pull_uses_latest_subscription_of_its_group() {
+async fn held_pull_uses_latest_subscription_of_its_consumer() {
     let f = Fixture::start().await;
-    let (mut producer, mut a, mut b) = (f.client().await, f.client().await, f.client().await);
+    let mut producer = f.client().await;
+    let mut b = f.client().await;
     producer.call_ok(send("T", "zero")).await;
     producer.call_ok(pull("T", 0, 5000, "*")).await;
-    // Two consumers of one group have different subscriptions. The newer one applies to both, including the pull held below.
-    for (client, tag, version) in [(&mut a, "TagA", 1), (&mut b, "TagB", 2)] {
-        let beat = heartbeat("c", consumer("G", &[("T", tag, version)]));
-        assert_eq!(client.call_for_code(beat).await, response::SUCCESS);
-    }
+    b.call_ok(heartbeat("c", consumer("G", &[("T", "TagB", 2)]))).await;
     b.write([held_pull("T", 1, 20_000)]).await;
     f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
     // The message does not match the current subscription, so the held pull skips it and keeps waiting.
@@ -475,7 +472,7 @@ async fn held_pull_uses_latest_subscription_of_its_group() {
     assert_eq!(f.broker.stats().held_pulls, 1);
     // Once the subscription changes to TagA, the held pull returns the skipped message at once, although no new message has
     // arrived.
-    assert_eq!(a.call_for_code(heartbeat("c", consumer("G", &[("T", "TagA", 3)]))).await, response::SUCCESS);
+    b.write([heartbeat("c", consumer("G", &[("T", "TagA", 3)])).oneway()]).await;
     let answer = b.read_answer().await;
     assert_eq!((answer.code, message_bodies(&answer.body)), (response::SUCCESS, vec![b"one".to_vec()]));
     assert_eq!(PullResponse::decode(&answer).unwrap().next_begin_offset, 2);
@@ -483,7 +480,7 @@ async fn held_pull_uses_latest_subscription_of_its_group() {
     // Later messages are filtered by the latest subscription, not by the one that was current when the pull arrived.
     b.write([held_pull("T", 2, 20_000)]).await;
     f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
-    assert_eq!(a.call_for_code(heartbeat("c", consumer("G", &[("T", "TagC", 4)]))).await, response::SUCCESS);
+    assert_eq!(b.call_for_code(heartbeat("c", consumer("G", &[("T", "TagC", 4)]))).await, response::SUCCESS);
     producer.call_ok(tagged_send_request("T", "TagA", "two")).await;
     producer.call_ok(tagged_send_request("T", "TagC", "three")).await;
     assert_eq!(message_bodies(&b.read_answer().await.body), [b"three"]);

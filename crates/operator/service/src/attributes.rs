@@ -74,3 +74,10 @@ pub(crate) fn attribute_changes(texts: &[String]) -> Result<AttributeChanges, Pr
     }
     Ok(changes)
 }
+
+/// Returns the base group if a request creates a lane.
+pub(crate) fn base_of(new: &CreateGroup) -> Option<String> {
+    let of_attributes =
+        || attribute_changes(&new.attributes).ok()?.signed().get(&format!("+{LANE_BASE}")).cloned();
+    new.lane_of.clone().or_else(of_attributes)
+}

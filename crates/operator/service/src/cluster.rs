@@ -1,6 +1,7 @@
 //! Executes each operation on the brokers that it concerns, and merges their parts.
 
 mod differences;
+mod lanes;
 mod spread;
 mod users;
 
@@ -286,6 +287,10 @@ impl Admin {
             }
             Request::CreateTopic(creation) if fan_out.directory.addresses.len() > 1 => {
                 json!(Box::pin(operation.create_topic(creation)).await?)
+            }
+            Request::CreateGroup(new) => {
+                Box::pin(lanes::check_creation(&fan_out, new)).await?;
+                json!(operation.change().await?)
             }
             Request::CopyUsers(copy) => {
                 fan_out.directory.select(Some(&copy.from))?;

@@ -63,7 +63,7 @@ impl Sieve {
 }
 
 /// Returns true if a consumer that pulls takes a retry of a message from the topic `origin`.
-pub(super) fn takes_retry(
+pub(crate) fn takes_retry(
     state: &State,
     group: &str,
     own: &Subscriptions,

@@ -19,7 +19,7 @@ use super::deploying::lane_of;
 use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
 use super::messages::unreadable;
-use crate::attributes::{group_change, group_creation};
+use crate::attributes::{base_of, group_change, group_creation};
 use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
 use crate::merge::Listed;
 
@@ -244,14 +244,16 @@ impl LocalMember {
 
     pub(super) async fn create_group(&self, new: &CreateGroup) -> Result<(), Problem> {
         if self.state().groups.has(&new.group) {
-            let remedy = match new.lane_of {
-                Some(_) => "a lane needs a new name, and has to be created before its consumers start",
-                None => "change it instead",
-            };
-            let detail = format!("the consumer group {} exists already: {remedy}", quoted(&new.group));
+            let detail =
+                format!("the consumer group {} exists already: change it instead", quoted(&new.group));
             return Err(ProblemKind::Exists.with(detail));
         }
-        self.put_group(group_creation(new)?).await
+        let creation = group_creation(new)?;
+        // The consumers of the base group may not have used this broker group yet.
+        if let Some(base) = base_of(new).filter(|base| !self.state().groups.has(base)) {
+            self.put_group(GroupChange::new(base)).await?;
+        }
+        self.put_group(creation).await
     }
 
     pub(super) async fn change_group(&self, change: &ChangeGroup) -> Result<(), Problem> {

@@ -8,7 +8,7 @@ use raftmq_raft::Purpose;
 use raftmq_store::Boundary;
 use tokio::time::Instant;
 
-use super::parts::StewardParts;
+use super::parts::{FIRST_HEARTBEAT_WAIT, StewardParts};
 use crate::clients::{Audience, Connection, ConsumeFromWhere, SubscriptionLookup, Subscriptions};
 use crate::consume::offsets::{initial_offset, split_into_batches};
 use crate::consume::owed::topics_of;
@@ -23,8 +23,6 @@ use crate::state::{
 
 /// A consumer has left once it has been away for this long. Before that, it may only be connecting again.
 const ABSENCE_TIME: Duration = Duration::from_secs(5);
-/// A new leader has heard of every running consumer after this time, which covers the interval of heartbeats.
-const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(35);
 /// A filter is remembered for at least this long after its last consumer has left.
 const DEPARTURE_MS_MIN: i64 = 30_000;
 /// The remembered filters of one consumer group have at most this many bytes. Further ones count only while they run.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
@@ -19,6 +20,9 @@ use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
 use crate::state::{OffsetCommit, PopCommand, Pops, Topic};
+
+/// A new leader has heard of every running consumer after this time, which covers the interval of heartbeats.
+pub(super) const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(35);
 
 pub(crate) struct StewardParts<'a, C: Connection> {
     pub(crate) replica: &'a Arc<Replica>,

@@ -13,7 +13,7 @@ use raftmq_message::RecordView;
 use raftmq_raft::{Change, Purpose};
 use tokio::time::Instant;
 
-use super::parts::StewardParts;
+use super::parts::{FIRST_HEARTBEAT_WAIT, StewardParts};
 use super::redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, origin_of};
 use super::release::{Takers, release};
 use crate::clients::Connection;
@@ -33,8 +33,6 @@ use crate::state::{
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
 const LAST_COMMIT_WAIT: Duration = Duration::from_secs(6);
-/// A new leader ends no idle lane before every consumer has sent it a heartbeat.
-const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(35);
 
 /// What the steward remembers about lanes during one term.
 pub(super) struct LaneKeeper {
@@ -42,13 +40,16 @@ pub(super) struct LaneKeeper {
     lanes: (Option<u64>, Vec<Arc<SubscriptionGroup>>),
     /// For each lane, the time until which it has had consumers, or the time at which it was found to have ended.
     used_at: BTreeMap<(String, bool), Instant>,
-    /// The lanes from earlier terms are not idle before this time.
-    inherited: Option<(Instant, Vec<String>)>,
+    /// The lanes from earlier terms, whose consumers this leader may not know at first.
+    inherited: Vec<String>,
+    began: Instant,
 }
 
 impl LaneKeeper {
-    pub(super) fn new() -> Self {
-        Self { lanes: (None, Vec::new()), used_at: BTreeMap::new(), inherited: None }
+    pub(super) fn new(replica: &Replica) -> Self {
+        let families = replica.state().lanes.all();
+        let inherited = families.iter().flat_map(|family| family.lanes()).map(str::to_owned).collect();
+        Self { lanes: (None, Vec::new()), used_at: BTreeMap::new(), inherited, began: Instant::now() }
     }
 
     /// Returns all consumer groups that are lanes.
@@ -58,8 +59,6 @@ impl LaneKeeper {
         if self.lanes.0 != version {
             let lanes: Vec<_> = groups.all().into_iter().filter(|group| group.lane().is_some()).collect();
             self.used_at.retain(|(name, _), _| lanes.binary_search_by(|lane| lane.name.cmp(name)).is_ok());
-            let names = || lanes.iter().map(|lane| lane.name.clone()).collect();
-            self.inherited.get_or_insert_with(|| (Instant::now() + FIRST_HEARTBEAT_WAIT, names()));
             self.lanes = (version, lanes);
         }
         self.lanes.1.clone()
@@ -92,10 +91,7 @@ impl LaneKeeper {
                 hand_back.run(leadership).await
             };
         }
-        let may_be_unknown = self
-            .inherited
-            .as_ref()
-            .is_some_and(|(until, names)| Instant::now() < *until && names.contains(name));
+        let may_be_unknown = self.began.elapsed() < FIRST_HEARTBEAT_WAIT && self.inherited.contains(name);
         // The consumers do not connect to a broker group that has none of their topics.
         if topics.is_empty() || !parts.clients.consumer_ids(name).is_empty() {
             *used_at = Instant::now();

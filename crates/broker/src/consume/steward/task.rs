@@ -23,7 +23,7 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
         let Self(parts) = self;
         let mut watch = Watch::new(parts.replica);
         let mut releases = Releases::default();
-        let mut keeper = LaneKeeper::new();
+        let mut keeper = LaneKeeper::new(parts.replica);
         loop {
             let mut has_more = false;
             if parts.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {

@@ -9,8 +9,8 @@ use raftmq_raft::{Change, Purpose};
 
 use super::parts::StewardParts;
 use super::redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, origin_of};
-use super::sieve::takes_retry;
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
+use crate::consume::deploy::takes_retry;
 use crate::consume::filter::Filter;
 use crate::consume::owed::Retries;
 use crate::error::Error;

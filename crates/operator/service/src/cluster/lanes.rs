@@ -1,0 +1,32 @@
+//! Checks the creation of a lane against the whole cluster. Clients create a consumer group only on the broker groups that they
+//! use, so no single broker group knows whether a name is taken or misspelled.
+
+use raftmq_api::text::quoted;
+use raftmq_api::{CreateGroup, GetGroup, Group, Problem, ProblemKind};
+
+use crate::attributes::base_of;
+use crate::call::Call;
+use crate::fan_out::FanOut;
+
+/// A broker group without the lane would treat its consumers as an ordinary consumer group, and give them all messages.
+pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> Result<(), Problem> {
+    let Some(base) = base_of(new) else { return Ok(()) };
+    if new.broker.is_some() {
+        return Err(ProblemKind::Invalid.with("a lane has to exist on all broker groups: leave out --broker"));
+    }
+    let show = |group: &str| fan_out.execute::<Group>(None, Call::of(GetGroup { group: group.to_owned() }));
+    show(&base).await.map_err(|problem| match problem.kind {
+        ProblemKind::NotFound => {
+            problem.kind.with(format!("the base group {} does not exist: create it first", quoted(&base)))
+        }
+        _ => problem,
+    })?;
+    let parts = show(&new.group).await.unwrap_or_default();
+    match parts.iter().all(|(_, part)| part.summary.lane.as_ref().is_some_and(|lane| lane.base == base)) {
+        true => Ok(()),
+        false => Err(ProblemKind::Exists.with(format!(
+            "the consumer group {} exists already: a lane needs a new name, and has to be created before its consumers start",
+            quoted(&new.group)
+        ))),
+    }
+}
