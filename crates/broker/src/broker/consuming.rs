@@ -108,14 +108,19 @@ impl<C: Connection> Broker<C> {
     /// Checks that offsets can be copied between two consumer groups. The destination may be missing.
     ///
     /// # Errors
-    /// Only one of them consumes the lite topics of a parent.
+    /// Only one of them consumes the lite topics of a parent, or the destination is a lane.
     pub fn check_offset_copy<'a>(
         &self,
         source: &'a str,
         destination: &'a str,
     ) -> Result<OffsetCopy<'a>, Error> {
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
+        let is_lane =
+            self.replica.state().groups.get(destination).is_some_and(|group| group.lane().is_some());
         let reason = match (parent_of(source), parent_of(destination)) {
+            _ if is_lane => format!(
+                "{destination} is a lane, whose messages {source} has not consumed: a lane starts at the right offsets by itself"
+            ),
             (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
                 "{source} consumes the lite topics of {parent}: first create or change {destination} with the \
                  attribute lite.bind.topic={parent}"

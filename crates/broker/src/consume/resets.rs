@@ -12,7 +12,7 @@ use raftmq_store::Boundary;
 
 use crate::consume::lite::ChildPosition;
 use crate::consume::offsets::{PendingOffsets, split_into_batches};
-use crate::consume::owed::Retries;
+use crate::consume::owed::{Retries, topics_of};
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
 use crate::consume::retry_queues::{Pair, is_retry_queue};
@@ -21,8 +21,8 @@ use crate::leader::{Entry, Leadership};
 use crate::queue::queues::{QueueLookup, read_all};
 use crate::replica::Replica;
 use crate::state::{
-    DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, OffsetCommand, OffsetCommit, Offsets,
-    PopQueue, ResetFloors, Topic,
+    DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand,
+    OffsetCommand, OffsetCommit, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
 };
 
 /// Tools send "now" as a time, which is at most this old when it arrives.
@@ -74,6 +74,30 @@ impl OffsetResetter {
     /// Resets a group's offset in the queue `queue_id` of a topic, or in all its queues if that is `None`. Unless `is_force` is
     /// set, a committed offset is only ever moved backwards. Returns each queue id with the group's resulting offset.
     pub async fn reset_group_offsets(
+        &self,
+        group: &str,
+        topic: &Topic,
+        queue_id: Option<i32>,
+        target: OffsetTarget,
+        is_force: bool,
+    ) -> Result<Vec<(u32, u64)>, Error> {
+        let offsets = self.reset_one_group(group, topic, queue_id, target, is_force).await?;
+        // What an ended lane has not handed back yet is part of the backlog of its base group.
+        if is_force && queue_id.is_none() && self.skips_retries(topic, target) {
+            let state = self.replica.state();
+            let is_owing = |other: &SubscriptionGroup| {
+                other.lane().is_some_and(|lane| lane.has_ended && lane.base == group)
+                    && (state.lanes.family_of(&other.name).is_some()
+                        || !topics_of(&self.replica, &other.name).is_empty())
+            };
+            for lane in state.groups.all().iter().filter(|other| is_owing(other)) {
+                Box::pin(self.reset_one_group(&lane.name, topic, None, target, true)).await?;
+            }
+        }
+        Ok(offsets)
+    }
+
+    async fn reset_one_group(
         &self,
         group: &str,
         topic: &Topic,
@@ -189,7 +213,18 @@ impl OffsetResetter {
             selected.map(|commit| OffsetCommit { group: destination.to_owned(), ..commit }).collect();
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
-        self.reset_offsets(&leadership, destination, resets).await
+        self.reset_offsets(&leadership, destination, resets).await?;
+        // The offsets are beyond the deferred messages, which the destination has not consumed either.
+        for (queue, deferred) in self.replica.state().deferred.of_group(source) {
+            let offsets: Vec<_> = deferred.within(0..u64::MAX).collect();
+            let is_copied = !is_retry_queue(&queue.topic) && is_selected(&queue.topic);
+            for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX).filter(|_| is_copied) {
+                let queue = PopQueue::new(destination, &queue.topic, queue.queue_id);
+                let command = DeferredCommand::Add { queue, offsets: offsets.to_vec() };
+                leadership.write(Entry::command::<Deferred>(Purpose::Ordinary, &command)?).in_time().await?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the offsets that a group has in one topic, together with its retries and deferred messages of that topic.

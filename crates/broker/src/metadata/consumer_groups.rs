@@ -68,7 +68,11 @@ impl ConsumerGroupRegistry {
         let mut group = apply(before.as_deref())?;
         self.lanes.check(before.as_deref(), &group)?;
         // A new lane gives up a message when its base group would.
-        if let Some(base) = group.lane().filter(|_| before.is_none()).and_then(|lane| groups.get(lane.base)) {
+        if let Some(base) = group
+            .lane()
+            .filter(|_| before.as_ref().is_none_or(|before| before.lane().is_none()))
+            .and_then(|lane| groups.get(lane.base))
+        {
             group.retry_max_times = change.retry_max_times.unwrap_or(base.retry_max_times);
             group.retry_policy = change.retry_policy.clone().unwrap_or_else(|| base.retry_policy.clone());
         }

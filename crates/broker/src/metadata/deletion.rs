@@ -174,7 +174,7 @@ impl Deletions {
         let mut leadership = Leadership::current(&self.replica)?;
         let GroupDeletion { name, with_offsets } = deletion;
         let state = self.replica.state();
-        Box::pin(check_deletion(&self.retries, name)).await?;
+        Box::pin(check_deletion(&self.retries, &*self.subscriptions, name)).await?;
         // A device's group consists of its offsets, which may all be pending.
         let is_device = self.replica.is_device_group(name);
         let clean_offsets = with_offsets || is_device;

@@ -6,7 +6,7 @@ use super::attributes::{AttributeChanges, GROUP_ATTRIBUTES};
 use super::error::MetadataError;
 use super::names::check_group_name;
 use crate::error::Error;
-use crate::state::delivery_attributes::DRAINING;
+use crate::state::delivery_attributes::{DRAINING, LANE_BASE};
 use crate::state::{GroupSubscription, PRIORITY_FACTOR, RetryPolicy, SubscriptionGroup};
 
 /// A consumer group remembers this many consumers that are being drained.
@@ -32,6 +32,8 @@ pub struct GroupChange {
     pub attributes: AttributeChanges,
     /// Sets the attribute [`PRIORITY_FACTOR`], whatever `attributes` says about it.
     pub priority_factor: Option<u32>,
+    /// Makes the consumer group a lane of this base group, even if it exists already.
+    pub lane_of: Option<String>,
     /// The ids of consumers that are added to the attribute [`DRAINING`].
     pub drain: Vec<String>,
     /// The ids of consumers that are removed from that attribute.
@@ -78,6 +80,7 @@ impl GroupChange {
             attributes.insert(PRIORITY_FACTOR.to_owned(), percent.to_string());
         }
         attributes.retain(|name, _| !self.cleared.contains(&name.as_str()));
+        attributes.extend(self.lane_of.clone().map(|base| (LANE_BASE.to_owned(), base)));
         self.change_draining(&mut attributes)?;
         let old = before.cloned().unwrap_or_else(|| SubscriptionGroup::new(&self.name));
         Ok(SubscriptionGroup {

@@ -134,8 +134,11 @@ fn check_rule(name: &str, rule: &str) -> Result<(), Error> {
     if rule.trim().is_empty() {
         return refusal(format!("the lane {name} needs a rule: a percentage, or an SQL92 expression"));
     }
-    let invalid =
-        |reason: String| Error::ChangeRejected(format!("the rule of the lane {name} is invalid: {reason}"));
+    let invalid = |reason: String| {
+        Error::ChangeRejected(format!(
+            "the rule of the lane {name} is neither a percentage such as 5% nor a valid expression: {reason}"
+        ))
+    };
     if !rule.trim().ends_with('%') {
         Filter::parse(rule, Some("SQL92")).map_err(|error| invalid(error.to_string()))?;
     }
@@ -155,7 +158,11 @@ pub(super) async fn store_lane(
 }
 
 /// Checks that the deletion of a consumer group leaves no message of a lane without an owner.
-pub(super) async fn check_deletion(retries: &Arc<Retries>, name: &str) -> Result<(), Error> {
+pub(super) async fn check_deletion(
+    retries: &Arc<Retries>,
+    subscriptions: &dyn SubscriptionLookup,
+    name: &str,
+) -> Result<(), Error> {
     let state: &State = retries.replica.state();
     let family = state.lanes.family_of(name);
     let group = state.groups.get(name);
@@ -174,6 +181,11 @@ pub(super) async fn check_deletion(retries: &Arc<Retries>, name: &str) -> Result
             "{name} is a lane of {base}: end it first, so that {base} gets its messages"
         ));
     }
+    if subscriptions.audience(name, None).is_some() {
+        return refusal(format!(
+            "the lane {name} still has consumers, which would create it again as an ordinary consumer group: stop them first"
+        ));
+    }
     let lane_name = name.to_owned();
     let has_retries = move |retries: &Retries| {
         let replica = &*retries.replica;
@@ -187,7 +199,7 @@ pub(super) async fn check_deletion(retries: &Arc<Retries>, name: &str) -> Result
     if state.groups.has(base) && (family.is_some() || retries.read(has_retries).await?) {
         return refusal(format!(
             "the lane {name} is still handing its messages and retries back: try again when the consumers of {base} have \
-             caught up"
+             caught up, or look at `raftmq group show {name}`"
         ));
     }
     Ok(())

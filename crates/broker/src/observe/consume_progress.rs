@@ -87,7 +87,8 @@ impl<C: Connection> ConsumeProgress<C> {
     /// which its connected members subscribe.
     pub fn owed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
         let mut names = owed::topics_of(&self.replica, group);
-        let subscribed = self.clients.subscribed_topics(group);
+        let is_ended_lane = self.replica.state().groups.get(group).is_some_and(|group| group.is_ended_lane());
+        let subscribed = if is_ended_lane { Vec::new() } else { self.clients.subscribed_topics(group) };
         // A client may subscribe to the usual name of a pair's queue, although that is another group's.
         names.extend(subscribed.into_iter().filter(|name| Pair::of_queue(group, name).is_none()));
         names.extend(self.parent_of(group));

@@ -19,6 +19,8 @@ use super::topics::Topics;
 /// The feature level of deferred messages, lanes, rate limits and the floors of resets.
 pub(crate) const DEPLOYMENT_FEATURE_LEVEL: FeatureLevel = 9;
 
+/// One command has at most this many offsets.
+pub(crate) const DEFERRED_PER_COMMAND_MAX: usize = 1024;
 /// No more messages are deferred once all consumer groups together have this many words of 64 offsets.
 const WORDS_MAX: usize = 1_000_000;
 /// One consumer group may have this many of them, so that it leaves room for the others.
@@ -74,6 +76,11 @@ impl Deferred {
         let queues = self.queues.read();
         let all = queues.values_of_group(group).into_iter();
         all.map(|(topic, queue_id, set)| (PopQueue::new(group, topic, queue_id), set.clone())).collect()
+    }
+
+    /// Returns the number of deferred messages that a consumer group has.
+    pub fn count_of(&self, group: &str) -> u64 {
+        self.of_group(group).iter().map(|(_, set)| set.count_in(0..u64::MAX)).sum()
     }
 
     /// Returns the sorted names of the consumer groups that have deferred messages.

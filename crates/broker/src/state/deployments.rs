@@ -13,7 +13,8 @@ pub struct Deployment {
     pub group: String,
     /// The time since which the consumers subscribe differently; `None` if they agree.
     pub disagreeing_since_ms: Option<i64>,
-    /// The filters of the topics about which the consumers disagree, or have disagreed recently.
+    /// The filters of the topics about which the consumers disagree, or have disagreed recently. A lane has those of all
+    /// its topics.
     pub filters: Vec<ContestedFilter>,
     /// The sorted ids of the consumers that are being drained and have finished their messages.
     pub drained: Vec<String>,

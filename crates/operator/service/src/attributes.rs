@@ -10,18 +10,17 @@ use raftmq_broker::state::delivery_attributes::{
 
 /// Returns the change that creates a consumer group.
 pub(crate) fn group_creation(new: &CreateGroup) -> Result<GroupChange, Problem> {
-    let mut change = group_change(&ChangeGroup {
+    let change = group_change(&ChangeGroup {
         group: new.group.clone(),
         max_retries: new.max_retries,
         orderly: new.orderly,
         priority_factor: new.priority_factor,
-        attributes: new.attributes.clone(),
+        attributes: new.attributes.iter().filter(|text| base_in(text).is_none()).cloned().collect(),
         lane_rule: new.lane_rule.clone(),
         lane_idle_time: new.lane_idle_time.clone(),
         ..ChangeGroup::default()
     })?;
-    new.lane_of.iter().for_each(|base| change.attributes.set(LANE_BASE, base));
-    Ok(change)
+    Ok(GroupChange { lane_of: base_of(new), ..change })
 }
 
 /// Returns the change of a consumer group. The broker stores several of the request's values as attributes.
@@ -29,6 +28,11 @@ pub(crate) fn group_change(request: &ChangeGroup) -> Result<GroupChange, Problem
     let mut attributes = attribute_changes(&request.attributes)?;
     let mut cleared = Vec::new();
     let idle_ms = request.lane_idle_time.as_deref().map(parse_duration).transpose()?;
+    if idle_ms.is_some_and(|ms| (1..1000).contains(&ms)) {
+        return Err(
+            ProblemKind::Invalid.with("the idle time of a lane has to be at least 1s, or 0 for never")
+        );
+    }
     for (name, number) in [(RATE_LIMIT, request.rate_limit.map(u64::from)), (LANE_IDLE_MS, idle_ms)] {
         match number {
             Some(0) => cleared.push(name),
@@ -77,7 +81,10 @@ pub(crate) fn attribute_changes(texts: &[String]) -> Result<AttributeChanges, Pr
 
 /// Returns the base group if a request creates a lane.
 pub(crate) fn base_of(new: &CreateGroup) -> Option<String> {
-    let of_attributes =
-        || attribute_changes(&new.attributes).ok()?.signed().get(&format!("+{LANE_BASE}")).cloned();
-    new.lane_of.clone().or_else(of_attributes)
+    new.lane_of.clone().or_else(|| new.attributes.iter().find_map(|text| base_in(text)).map(str::to_owned))
+}
+
+fn base_in(attribute: &str) -> Option<&str> {
+    let (name, value) = attribute.split_once('=')?;
+    (name.trim() == LANE_BASE).then(|| value.trim())
 }

@@ -292,6 +292,10 @@ impl Admin {
                 Box::pin(lanes::check_creation(&fan_out, new)).await?;
                 json!(operation.change().await?)
             }
+            Request::ChangeGroup(change) => {
+                Box::pin(lanes::check_drain(&fan_out, change)).await?;
+                json!(operation.change().await?)
+            }
             Request::CopyUsers(copy) => {
                 fan_out.directory.select(Some(&copy.from))?;
                 Box::pin(users::check_copy(&fan_out, copy)).await?;

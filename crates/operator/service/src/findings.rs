@@ -305,10 +305,12 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             "Enable it in the consumer group's settings.",
         ));
     } else if is_ended_lane(group) {
+        let remedy = "Start consumers of the base group that subscribe to these messages, or give the messages up with `raftmq \
+                      group discard-deferred`.";
         let text = "The lane has ended, and its base group has not taken over all its messages yet.";
         found.extend(
             (group.lag > 0)
-                .then(|| Finding::new(Info, text, "Make sure that the consumers of the base group run.")),
+                .then(|| Finding::new(if group.lag_ms < LAG_MS_MIN { Info } else { Warning }, text, remedy)),
         );
     } else if group.is_paused {
         let remedy = "Let it go on with `raftmq group change NAME --paused false`.";
@@ -382,8 +384,13 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
     let mut found = Vec::new();
     let deferred = group.queues.iter().filter_map(|queue| Some((queue, queue.first_deferred?)));
     if let Some((queue, offset)) = deferred.max_by_key(|(queue, _)| queue.lag_ms) {
-        let text = format!("The oldest deferred message is {}/{offset} in {}.", queue.name(), queue.topic);
+        let text =
+            format!("One of the oldest deferred messages is {}/{offset} in {}.", queue.name(), queue.topic);
         found.push(Finding::new(Info, text, "Look at that message with `raftmq message show`."));
+    }
+    if !group.drains.is_empty() && group.drains.len() >= group.clients.len() {
+        let remedy = "Start another consumer, or run `raftmq group change NAME --undrain CLIENT_ID`.";
+        found.push(Finding::new(Warning, "All its consumers are drained, so it gets no messages.", remedy));
     }
     if group.is_deferring_suspended {
         found.push(Finding::new(
@@ -397,6 +404,7 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
             && queue.lite_topic.is_none()
             && !queue.topic.starts_with(RETRY_PREFIX)
             && !group.subscriptions.is_empty()
+            && !is_ended_lane(&group.summary)
             && group.subscriptions.iter().all(|known| known.topic != queue.topic)
     };
     let dropped: BTreeSet<_> = group.queues.iter().filter(is_dropped).map(|queue| &queue.topic).collect();

@@ -8,7 +8,7 @@ use raftmq_api::{Message, Permission, Request, UserRole};
 use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, require_topic};
 use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::state::delivery_attributes::{
-    LANE_BASE, LANE_ENDED, LANE_IDLE_MS, LANE_RULE, base_need, bases_of_change,
+    LANE_ENDED, LANE_IDLE_MS, LANE_RULE, base_need, bases_of_change,
 };
 use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
@@ -43,7 +43,7 @@ fn require_for_group(
 ) -> Result<(), Denial> {
     let servers: Vec<_> = node.members().into_iter().filter_map(|member| member.server().ok()).collect();
     let signed = change.attributes.signed();
-    let mut bases: Vec<_> = signed.get(&format!("+{LANE_BASE}")).cloned().into_iter().collect();
+    let mut bases: Vec<_> = change.lane_of.clone().into_iter().collect();
     bases.extend(
         servers.iter().flat_map(|server| bases_of_change(&server.state().groups, &change.name, signed)),
     );

@@ -14,14 +14,12 @@ use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::state::{
-    Deferred, DeferredCommand, Named, NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand,
-    PopQueue, Pops, RetryCutoff, RetryCutoffs,
+    DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, Named, NamedCommand, OffsetCommand, OffsetCommit,
+    Offsets, PopCommand, PopQueue, Pops, RetryCutoff, RetryCutoffs,
 };
 
 /// One change has at most this many commands that remove a cutoff or a queue's leases.
 const REMOVALS_PER_CHANGE_MAX: usize = 64;
-/// One command discards at most this many deferred retries.
-const DISCARDED_PER_COMMAND_MAX: usize = 1024;
 /// The preview of a reset looks for retries among this many waiting messages of each delay level.
 const COUNTED_PER_LEVEL_MAX: usize = 100_000;
 
@@ -153,7 +151,7 @@ impl Retries {
                         retries.retries_of(&source, &topic, offsets.within(0..u64::MAX)).collect()
                     };
                     let found: Vec<u64> = self.read(find).await?;
-                    for offsets in found.chunks(DISCARDED_PER_COMMAND_MAX) {
+                    for offsets in found.chunks(DEFERRED_PER_COMMAND_MAX) {
                         write(DeferredCommand::Remove { queue: queue.clone(), offsets: offsets.to_vec() })
                             .await?;
                     }

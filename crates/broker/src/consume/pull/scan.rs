@@ -17,11 +17,10 @@ use crate::queue::sources::{
     ArchiveSource, ChildConsumer, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
 use crate::replica::{ReadRole, Replica};
+use crate::state::DEFERRED_PER_COMMAND_MAX;
 
 /// A scan makes room for this many runs of records at once, which is enough for most pulls.
 const RESERVED_RUNS_MAX: usize = 64;
-/// One scan defers at most this many messages, whose offsets then fit into a command.
-const DEFERRED_PER_SCAN_MAX: usize = 1024;
 
 /// Says what a search may wait for. It never waits for the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,7 +281,7 @@ fn collect_messages(
                     found.messages += 1;
                 }
                 Verdict::Take | Verdict::Pass => {}
-                Verdict::Defer if found.deferred.len() == DEFERRED_PER_SCAN_MAX => return Ok(()),
+                Verdict::Defer if found.deferred.len() == DEFERRED_PER_COMMAND_MAX => return Ok(()),
                 Verdict::Defer => found.deferred.push(offset),
                 Verdict::Wait => {
                     found.held_for = Some(PULL_PAUSE_MAX);

@@ -23,6 +23,7 @@ pub(super) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
 pub(super) enum Choice {
     /// The message stays owed where it is.
     Keep,
+    /// The message has expired.
     Drop,
     /// The message is copied into the retry queue with this name.
     Copy(String),

@@ -1,4 +1,5 @@
-//! Delivers deferred messages as retries, as soon as every consumer that could get such a retry would take it.
+//! Delivers deferred messages as retries, as soon as every consumer that could get such a retry would take it. Those of
+//! an ended lane go to its base group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::state::{Deferred, DeferredCommand, PopQueue};
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Takers {
     group: String,
-    pub(super) parties: Arc<[Arc<Subscriptions>]>,
+    parties: Arc<[Arc<Subscriptions>]>,
     /// The topics that are popped now, each with the filter of its last pop.
     pops: BTreeMap<String, Filter>,
 }
@@ -50,7 +51,7 @@ impl Takers {
     }
 
     /// Returns the queue from which the consumers read the retries of a topic.
-    pub(super) fn retry_queue(&self, retries: &Retries, topic: &str) -> String {
+    fn retry_queue(&self, retries: &Retries, topic: &str) -> String {
         match self.pops.contains_key(topic) {
             true => retries.queue_for(Pair { group: &self.group, topic }),
             false => retry_topic(&self.group),
@@ -72,10 +73,11 @@ impl Takers {
         } else {
             let pulled = retry_topic(&self.group);
             let mut pullers = self.parties.iter().filter(|party| party.get(&pulled).is_some()).peekable();
-            let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
+            // A subscription is the proof that a consumer may read a topic, unless its own consumer group has failed there.
+            let is_own_retry = queue.group == self.group && is_retry_queue_of(&queue.group, &queue.topic);
             pullers.peek().is_some()
                 && pullers.all(|own| {
-                    (is_retry || own.filter(origin).is_some_and(matches))
+                    (is_own_retry || own.filter(origin).is_some_and(matches))
                         && takes_retry(
                             replica.state(),
                             &self.group,
@@ -124,11 +126,13 @@ impl Releases {
         group: &str,
     ) -> Result<bool, Error> {
         let deferred = &parts.replica.state().deferred;
-        let takers = Takers::of(parts, group);
+        let Some(settings) = parts.replica.state().groups.get(group) else { return Ok(false) };
+        let recipient = settings.lane().filter(|lane| lane.has_ended).map_or(group, |lane| lane.base);
+        let takers = Takers::of(parts, recipient);
         let GroupProgress { takers: known, rejected: progress } = self.0.entry(group.to_owned()).or_default();
         if *known != takers {
             // The receives that wait show their filters when they look again.
-            parts.topics_of(group).iter().for_each(|topic| parts.pops.wake(&topic.name));
+            parts.topics_of(recipient).iter().for_each(|topic| parts.pops.wake(&topic.name));
             progress.clear();
             known.clone_from(&takers);
         }
@@ -154,13 +158,13 @@ impl Releases {
                 let choose = move |retries: &Retries, replica: &Replica, record: &RecordView<'_>| {
                     takers.choose(retries, replica, &source, record)
                 };
-                let redelivery = Redelivery::prepare(parts.retries, &queue, next, group, choose).await?;
+                let redelivery = Redelivery::prepare(parts.retries, &queue, next, recipient, choose).await?;
                 let below = redelivery.end;
                 let count = offsets.count_in(first..below) - redelivery.done.len() as u64;
-                if release(parts, leadership, queue, group, redelivery).await? {
+                if release(parts, leadership, queue, recipient, redelivery).await? {
                     *rejected = Rejected { below, count };
+                    has_more = true;
                 }
-                has_more = true;
             }
         }
         Ok(has_more)
@@ -168,7 +172,7 @@ impl Releases {
 }
 
 /// Stores the copies of deferred messages. Returns false if an operator has removed one of these messages meanwhile.
-pub(super) async fn release<C: Connection>(
+async fn release<C: Connection>(
     parts: &StewardParts<'_, C>,
     leadership: &mut Leadership,
     queue: PopQueue,
@@ -180,7 +184,9 @@ pub(super) async fn release<C: Connection>(
     }
     let lock = leadership.lock_copies().await;
     let present = parts.replica.state().deferred.get(&queue.group, &queue.topic, queue.queue_id);
-    if !present.is_some_and(|present| redelivery.done.iter().all(|offset| present.contains(*offset))) {
+    if !parts.replica.state().groups.has(recipient)
+        || !present.is_some_and(|present| redelivery.done.iter().all(|offset| present.contains(*offset)))
+    {
         return Ok(false);
     }
     redelivery.open_queues(parts.retries, recipient).await?;

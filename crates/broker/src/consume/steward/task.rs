@@ -40,10 +40,7 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
                     finish(&group, Box::pin(watch.update(parts, &leadership, &group)).await.map(|()| false));
                 }
                 for group in releases.groups(parts.replica) {
-                    // The messages of an ended lane go to its base group.
-                    if parts.replica.state().groups.get(&group).is_some_and(|known| !known.is_ended_lane()) {
-                        finish(&group, Box::pin(releases.advance(parts, &mut leadership, &group)).await);
-                    }
+                    finish(&group, Box::pin(releases.advance(parts, &mut leadership, &group)).await);
                 }
                 for lane in keeper.lanes(parts.replica) {
                     finish(&lane.name, Box::pin(keeper.advance(parts, &mut leadership, &lane)).await);

@@ -15,6 +15,7 @@ use crate::consume::owed::topics_of;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::queues::QueueLookup;
+use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
 use crate::state::{
     ContestedFilter, Departure, Deployment, Deployments, FloorCommand, NamedCommand, OffsetCommit,
@@ -83,6 +84,7 @@ impl Watch {
         let mut groups = parts.clients.disagreeing_groups();
         groups.extend(state.deployments.all().iter().map(|known| known.group.clone()));
         groups.extend(self.draining.1.iter().cloned());
+        groups.extend(state.lanes.all().iter().flat_map(|family| family.lanes()).map(str::to_owned));
         self.since.retain(|group, _| groups.contains(group));
         groups
     }
@@ -108,8 +110,10 @@ impl Watch {
             let since_ms = before.disagreeing_since_ms;
             after.disagreeing_since_ms =
                 if parties.len() > 1 { since_ms.or(Some(now_ms)) } else { since_ms.filter(|_| !knows_all) };
-            if !is_broadcasting {
-                after.filters = contested_filters(&before.filters, parties);
+            // The end of a lane needs the last filters of its consumers, which have usually stopped by then.
+            let keeps_filters = group.lane().is_some() && state.lanes.family_of(name).is_some();
+            if !is_broadcasting && (keeps_filters || !group.is_ended_lane()) {
+                after.filters = contested_filters(&before.filters, parties, keeps_filters);
                 note_departures(parts.replica, &mut after.filters, parties, &mut clocks, knows_all);
             }
             for id in group.draining() {
@@ -122,7 +126,7 @@ impl Watch {
             }
             after.drained.sort_unstable();
             self.since.insert(name.to_owned(), clocks.present);
-            forget_settled_topics(parts, &mut after, parties).await?;
+            forget_settled_topics(parts, &mut after, parties, keeps_filters).await?;
         }
         let command = match after.is_over() {
             true => state.deployments.has(name).then(|| NamedCommand::Delete { name: name.to_owned() }),
@@ -135,8 +139,10 @@ impl Watch {
                 .await?;
         }
         match audience.filter(|audience| !is_broadcasting && audience.parties.len() > 1) {
-            Some(audience) => begin_added_topics(parts, leadership, name, &audience).await,
-            None => Ok(()),
+            Some(audience) if !state.groups.get(name).is_some_and(|group| group.is_ended_lane()) => {
+                begin_added_topics(parts, leadership, name, &audience).await
+            }
+            _ => Ok(()),
         }
     }
 
@@ -176,7 +182,12 @@ fn is_running(known: &ContestedFilter, parties: &[Arc<Subscriptions>]) -> bool {
 }
 
 /// Returns the known filters together with the running ones of the same topics, and of the topics on which parties disagree.
-fn contested_filters(known: &[ContestedFilter], parties: &[Arc<Subscriptions>]) -> Vec<ContestedFilter> {
+/// With `keeps_all`, it has those of all topics.
+fn contested_filters(
+    known: &[ContestedFilter],
+    parties: &[Arc<Subscriptions>],
+    keeps_all: bool,
+) -> Vec<ContestedFilter> {
     let mut filters = known.to_vec();
     let size = |filter: &ContestedFilter| {
         filter.topic.len() + filter.expression.len() + size_of::<ContestedFilter>()
@@ -185,7 +196,8 @@ fn contested_filters(known: &[ContestedFilter], parties: &[Arc<Subscriptions>]) 
     for own in parties.iter().flat_map(|party| party.all()).filter(|own| own.filter.is_ok()) {
         let topic = &own.data.topic;
         let mut of_topic = filters.iter().filter(|known| known.topic == *topic).peekable();
-        let is_contested = of_topic.peek().is_some() || disagree_on(parties, topic);
+        let is_contested =
+            keeps_all && !is_retry_queue(topic) || of_topic.peek().is_some() || disagree_on(parties, topic);
         let is_known = |known: &ContestedFilter| {
             known.expression == own.data.expression && known.expression_type == own.data.expression_type
         };
@@ -225,10 +237,12 @@ fn note_departures(
 }
 
 /// Removes the filters of the topics on which the consumers agree, once they have passed all that was owed to other filters.
+/// With `keeps_last`, the filters that have run last stay.
 async fn forget_settled_topics<C: Connection>(
     parts: &StewardParts<'_, C>,
     deployment: &mut Deployment,
     parties: &[Arc<Subscriptions>],
+    keeps_last: bool,
 ) -> Result<(), Error> {
     let old_ms = parts.replica.group().clock().now_ms() - DEPARTURE_MS_MIN;
     let topics: BTreeSet<_> = deployment.filters.iter().map(|known| known.topic.clone()).collect();
@@ -238,9 +252,15 @@ async fn forget_settled_topics<C: Connection>(
         let departures: Option<Vec<_>> =
             absent.map(|known| known.departure.filter(|left| left.time_ms <= old_ms)).collect();
         let Some(departures) = departures else { continue };
+        let is_running_now = parties.iter().any(|party| party.get(&topic).is_some());
+        if keeps_last && (departures.is_empty() || !is_running_now) {
+            continue;
+        }
         let last = departures.iter().map(|left| left.physical_offset).max().unwrap_or(0);
         if parts.has_passed(&deployment.group, &topic, last).await? {
-            deployment.filters.retain(|known| known.topic != topic);
+            deployment
+                .filters
+                .retain(|known| known.topic != topic || keeps_last && is_running(known, parties));
         }
     }
     Ok(())

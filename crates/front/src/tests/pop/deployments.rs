@@ -134,7 +134,11 @@ async fn consumer_without_retries_waits_and_a_rollback_leaves_its_messages_owed_
     assert_eq!(old.pull("T", 1, 0).await, (vec!["paid".into()], 4));
     old.commit("T", 4).await;
     assert_eq!(lag(&f, "G"), 1, "the refund from after the rollback is not owed");
-    f.broker.context.broker.resets().discard_deferred("G", Some("T")).await.unwrap();
+    let broker = &f.broker.context.broker;
+    change(&f, "copy", &[]).await.unwrap();
+    broker.copy_offsets(broker.check_offset_copy("G", "copy").unwrap(), |_| true).await.unwrap();
+    assert_eq!(lag(&f, "copy"), 1);
+    broker.resets().discard_deferred("G", Some("T")).await.unwrap();
     assert_eq!(lag(&f, "G"), 0);
     f.stop().await;
 }

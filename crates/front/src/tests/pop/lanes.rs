@@ -94,7 +94,7 @@ async fn lanes_that_cannot_work_are_refused_with_the_reason() {
         ("P", "5%", "read no retries"),
         ("G", "", "needs a rule"),
         ("G", "150%", "from 0 to 100"),
-        ("G", "a >", "is invalid"),
+        ("G", "a >", "neither a percentage"),
     ] {
         let refusal = change(&f, "new", &[(LANE_BASE, base), (LANE_RULE, rule)]).await.unwrap_err();
         assert!(refusal.contains(reason), "{refusal}");
@@ -103,5 +103,60 @@ async fn lanes_that_cannot_work_are_refused_with_the_reason() {
     let refusal =
         client.call(put_group(&SubscriptionGroupConfig { group_name: "G".into(), ..orderly })).await;
     assert!(refusal.remark.unwrap().contains("cannot be orderly"));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ended_lane_keeps_what_only_its_own_consumers_subscribed_to_until_the_base_group_does() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    producer.call_ok(send("U", "before")).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    let mut stable = Puller::push(&f, "G", "stable", &[("T", "paid")]).await;
+    let promoted = [("T", "paid || refund"), ("U", "*")];
+    let canary = Puller::push(&f, "L", "canary", &promoted).await;
+    f.wait_until(|f| f.state.deployments.has("L") && f.state.offsets.get("L", "U", 0).is_some()).await;
+    producer.store(&["paid", "refund", "other"]).await;
+    producer.call_ok(send("U", "added")).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["paid"]);
+    f.wait_until(|f| lag(f, "L") == 2).await;
+    assert_eq!(stable.pull("%RETRY%G", 1, 1500).await, (vec![], 1));
+    assert!(delete(&f, "L").await.unwrap_err().contains("still has consumers"));
+    assert!(f.broker.context.broker.check_offset_copy("G", "L").is_err());
+    drop((stable, canary));
+    let mut bodies = Puller::push(&f, "G", "promoted", &promoted).await.collect("%RETRY%G", 1, 2).await;
+    bodies.sort();
+    assert_eq!(bodies, ["added", "refund"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipping_the_backlog_of_a_base_group_includes_that_of_an_ended_lane() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    Puller::push(&f, "G", "stable", &[("T", "*")]).await.commit("T", 1).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    producer.store(&["skipped"]).await;
+    f.wait_until(|f| lag(f, "L") == 1).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    let topic = f.state.topics.get("T").unwrap();
+    let end = raftmq_broker::consume::resets::OffsetTarget::End;
+    f.broker.context.broker.resets().reset_group_offsets("G", &topic, None, end, true).await.unwrap();
+    assert_eq!([lag(&f, "G"), lag(&f, "L")], [0, 0]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_group_that_its_consumers_have_created_too_early_becomes_a_lane() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
+    let mut late = raftmq_broker::metadata::GroupChange {
+        lane_of: Some("G".into()),
+        name: "L".into(),
+        ..Default::default()
+    };
+    late.attributes.set(LANE_RULE, "TAGS = 'x'");
+    f.broker.context.broker.consumer_groups().change_group(&late).await.unwrap();
+    producer.store(&["x", "y"]).await;
+    assert_eq!(canary.pull("T", 0, 0).await, (vec!["x".into()], 3));
     f.stop().await;
 }

@@ -1,8 +1,8 @@
-//! Checks the creation of a lane against the whole cluster. Clients create a consumer group only on the broker groups that they
+//! Checks the creation of a lane, and the id of a consumer to drain, against the whole cluster. Clients create a consumer group only on the broker groups that they
 //! use, so no single broker group knows whether a name is taken or misspelled.
 
 use raftmq_api::text::quoted;
-use raftmq_api::{CreateGroup, GetGroup, Group, Problem, ProblemKind};
+use raftmq_api::{ChangeGroup, CreateGroup, GetGroup, Group, Problem, ProblemKind};
 
 use crate::attributes::base_of;
 use crate::call::Call;
@@ -22,11 +22,29 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
         _ => problem,
     })?;
     let parts = show(&new.group).await.unwrap_or_default();
-    match parts.iter().all(|(_, part)| part.summary.lane.as_ref().is_some_and(|lane| lane.base == base)) {
+    match parts.is_empty() || parts.iter().any(|(_, part)| part.summary.lane.as_ref().is_some_and(|lane| lane.base == base)) {
         true => Ok(()),
         false => Err(ProblemKind::Exists.with(format!(
             "the consumer group {} exists already: a lane needs a new name, and has to be created before its consumers start",
             quoted(&new.group)
         ))),
+    }
+}
+
+/// Refuses to drain a consumer that no broker group knows, because its id is probably misspelled.
+pub(super) async fn check_drain(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
+    if change.drain.is_empty() {
+        return Ok(());
+    }
+    let parts = fan_out.execute::<Group>(None, Call::of(GetGroup { group: change.group.clone() })).await?;
+    let is_connected =
+        |id: &String| parts.iter().flat_map(|(_, part)| &part.clients).any(|client| client.id == *id);
+    match change.drain.iter().find(|id| !is_connected(id)) {
+        Some(id) => Err(ProblemKind::NotFound.with(format!(
+            "{} has no connected consumer {}: `raftmq group show` lists the ids",
+            change.group,
+            quoted(id)
+        ))),
+        None => Ok(()),
     }
 }

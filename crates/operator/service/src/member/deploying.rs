@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use raftmq_api::text::counted;
 use raftmq_api::{DeleteOffsets, DiscardDeferred, Drain, Lane, Problem, ProblemKind, Subscription};
 use raftmq_broker::state::SubscriptionGroup;
 
@@ -60,10 +61,18 @@ impl LocalMember {
         self.broker().delete_offsets(&old.group, &topic).await.map_err(problem_of)
     }
 
-    pub(super) async fn discard_deferred(&self, old: &DiscardDeferred) -> Result<(), Problem> {
+    /// Returns a sentence with the number of discarded messages.
+    pub(super) async fn discard_deferred(&self, old: &DiscardDeferred) -> Result<Vec<String>, Problem> {
         self.leadership()?;
         self.existing_group(&old.group)?;
         old.topic.as_deref().map(|topic| self.existing_topic_or_light_queue(topic)).transpose()?;
-        self.broker().resets().discard_deferred(&old.group, old.topic.as_deref()).await.map_err(problem_of)
+        let before = self.state().deferred.count_of(&old.group);
+        self.broker()
+            .resets()
+            .discard_deferred(&old.group, old.topic.as_deref())
+            .await
+            .map_err(problem_of)?;
+        let count = before.saturating_sub(self.state().deferred.count_of(&old.group));
+        Ok(vec![format!("{} has discarded {}.", self.name(), counted(count, "message"))])
     }
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
@@ -243,7 +244,9 @@ impl LocalMember {
     }
 
     pub(super) async fn create_group(&self, new: &CreateGroup) -> Result<(), Problem> {
-        if self.state().groups.has(&new.group) {
+        // If this broker group has missed the creation of a lane, its consumers may have created an ordinary consumer group.
+        let is_complete = |known: Arc<SubscriptionGroup>| known.lane().is_some() || base_of(new).is_none();
+        if self.state().groups.get(&new.group).is_some_and(is_complete) {
             let detail =
                 format!("the consumer group {} exists already: change it instead", quoted(&new.group));
             return Err(ProblemKind::Exists.with(detail));

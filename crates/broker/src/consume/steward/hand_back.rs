@@ -1,0 +1,139 @@
+//! Hands the messages of an ended lane back to its base group.
+//!
+//! An ended lane stays the owner of its messages. The steward passes over them in the lane's place and defers them, and
+//! `release.rs` then delivers the deferred messages of an ended lane to the base group. So it does not matter whether the base
+//! group has passed these messages already, and its consumers get only what they subscribe to.
+
+use std::ops::Range;
+
+use raftmq_message::RecordView;
+use raftmq_raft::{Change, Purpose};
+use raftmq_store::StoreError;
+
+use super::parts::StewardParts;
+use super::redelivery::MESSAGES_PER_ENTRY_MAX;
+use super::release::Takers;
+use crate::clients::Connection;
+use crate::consume::filter::Filter;
+use crate::consume::owed::{Retries, topics_of};
+use crate::error::Error;
+use crate::leader::{Entry, Leadership};
+use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::{addressee, is_retry_queue_of};
+use crate::state::{
+    Deferred, DeferredCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, State,
+};
+
+/// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
+pub(super) async fn hand_back<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &mut Leadership,
+    lane: &str,
+    base: &str,
+) -> Result<bool, Error> {
+    let state = parts.replica.state();
+    let takers = Takers::of(parts, base);
+    let deferred = state.deferred.of_group(lane);
+    let mut has_more = false;
+    for topic in topics_of(parts.replica, lane) {
+        let is_needed = state.lanes.family_of(lane).is_some()
+            || is_retry_queue_of(lane, &topic)
+            || deferred.iter().any(|(queue, _)| queue.topic == topic);
+        if is_needed {
+            for queue in parts.retries.queues_of(lane, &topic) {
+                has_more |= pass_next(parts, leadership, queue, &takers).await?;
+            }
+        } else {
+            let command = OffsetCommand::ForgetTopic { group: lane.to_owned(), topic };
+            leadership.write(Entry::command::<Offsets>(Purpose::FreeingSpace, &command)?).in_time().await?;
+        }
+    }
+    Ok(has_more)
+}
+
+/// Returns the filters of which a lane's message has to match one to stay owed: those of the base group, and the last ones of
+/// the lane. It is empty if nobody knows what the consumers want.
+fn wanted_by(state: &State, queue: &PopQueue, takers: &Takers) -> Vec<Filter> {
+    let deployment = state.deployments.get(&queue.group);
+    let of_lane =
+        deployment.iter().flat_map(|known| &known.filters).filter(|known| known.topic == queue.topic);
+    let of_lane =
+        of_lane.filter_map(|known| Filter::parse(&known.expression, Some(&known.expression_type)).ok());
+    of_lane.chain(takers.filters_of(&queue.topic).cloned()).collect()
+}
+
+/// Looks at the first of the `unread` messages of a lane. Returns the offsets of those that stay owed, and the offset after the
+/// last one that it has looked at. May block on the disk.
+fn find_owed(
+    retries: &Retries,
+    queue: &PopQueue,
+    unread: Range<u64>,
+    takers: &Takers,
+) -> Result<(Vec<u64>, u64), Error> {
+    let state = retries.replica.state();
+    let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
+    let unreadable = |error: StoreError| Error::Store(error.to_string());
+    let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
+    let family = state.lanes.family_of(&queue.group);
+    let own_end = match family.as_ref().and_then(|family| family.end_of(&queue.group)) {
+        _ if is_retry => unread.end,
+        Some(end) => reader.offset_from(end).map_err(unreadable)?.min(unread.end),
+        None => unread.start,
+    };
+    // Only its running consumers know the filters of the base group.
+    if !is_retry && unread.start < own_end && takers.is_empty() {
+        return Ok((Vec::new(), unread.start));
+    }
+    let filters = wanted_by(state, queue, takers);
+    let is_owed = |record: RecordView<'_>| match is_retry {
+        true => addressee(&record) == Some(&queue.group),
+        false => {
+            family.as_ref().is_some_and(|family| family.owner_of(&record, &mut 0) == queue.group)
+                && (filters.is_empty() || filters.iter().any(|filter| filter.matches_record(&record, &mut 0)))
+        }
+    };
+    let end =
+        own_end.min(unread.start + retries.read_max(queue, unread.start, MESSAGES_PER_ENTRY_MAX) as u64);
+    let mut owed = Vec::new();
+    for offset in unread.start..end {
+        let slice = reader.unexpired_message(offset).map_err(unreadable)?;
+        owed.extend(
+            slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_owed)).then_some(offset),
+        );
+    }
+    Ok((owed, if end < own_end { end } else { unread.end }))
+}
+
+/// Defers the next unread messages of one queue, and moves the lane's cursor beyond them. Returns true if more are left.
+async fn pass_next<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &mut Leadership,
+    queue: PopQueue,
+    takers: &Takers,
+) -> Result<bool, Error> {
+    let StewardParts { replica, retries, .. } = *parts;
+    let state = replica.state();
+    let unread = retries.unread(&queue);
+    if unread.is_empty() || !state.deferred.has_room(&queue.group) {
+        return Ok(false);
+    }
+    let source = queue.clone();
+    let searched = unread.clone();
+    let takers = takers.clone();
+    let (offsets, end) = retries.read(move |retries| find_owed(retries, &source, searched, &takers)).await?;
+    let mut lock = leadership.lock_copies_and_commits().await;
+    if end == unread.start || !state.groups.has(&queue.group) {
+        return Ok(false);
+    }
+    retries.start(&lock, &queue, unread.start).await?;
+    let lock = lock.lock_leases().await;
+    let from = state.pops.cursor(&queue).filter(|_| retries.unread(&queue).start == unread.start);
+    let Some(from) = from else { return Ok(false) };
+    let change = Change::new::<Deferred>(&DeferredCommand::Add { queue: queue.clone(), offsets })?
+        .with_command::<Pops>(&PopCommand::pass(queue.clone(), from..end, false))?;
+    lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
+    // An older commit would make the steward hand these messages back again.
+    let PopQueue { group, topic, queue_id } = queue;
+    parts.offsets.discard(&[OffsetCommit { group, topic, queue_id, offset: end }]);
+    Ok(end < unread.end)
+}
