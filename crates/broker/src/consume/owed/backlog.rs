@@ -124,7 +124,12 @@ impl Backlog {
     }
 
     pub fn first_deferred(&self) -> Option<u64> {
-        self.deferred.as_ref().and_then(|(first, offsets)| offsets.within(*first..self.next).next())
+        self.deferred_offsets(0).next()
+    }
+
+    /// Returns the offsets from `from` on of the deferred messages. They all come before those that are ready.
+    pub fn deferred_offsets(&self, from: u64) -> impl Iterator<Item = u64> {
+        self.deferred.iter().flat_map(move |(first, offsets)| offsets.within(from.max(*first)..self.next))
     }
 
     pub(super) fn is_deferred(&self, offset: u64) -> bool {

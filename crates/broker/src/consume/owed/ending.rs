@@ -64,7 +64,13 @@ impl Retries {
         name: &str,
     ) -> Result<Vec<OffsetCommit>, Error> {
         let ends = self.ends_of(group, name);
-        let reset = Change::new::<Offsets>(&OffsetCommand::Reset(ends.clone()))?;
+        let mut reset = Change::new::<Offsets>(&OffsetCommand::Reset(ends.clone()))?;
+        for (queue, _) in
+            self.replica.state().deferred.of_group(group).into_iter().filter(|(queue, _)| queue.topic == name)
+        {
+            reset = reset
+                .with_command::<Deferred>(&DeferredCommand::RemoveRange { queue, offsets: 0..u64::MAX })?;
+        }
         leadership.write(Entry::Change(Purpose::FreeingSpace, reset)).in_time().await?;
         self.forget_void_leases(leadership, group).await?;
         Ok(ends)

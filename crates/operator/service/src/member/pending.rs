@@ -45,8 +45,8 @@ impl LocalMember {
                     self.offset_of_cursor(&topic.name, backlog.queue_id, cursor, Direction::OldestFirst)
                 })?;
                 let queue = QueueReader::new(self.broker().replica(), &topic.name, backlog.queue_id);
-                let units =
-                    backlog.ready_offsets(first).take(size + 1).filter_map(|at| queue.unit_at(at).ok()?);
+                let offsets = backlog.deferred_offsets(first).chain(backlog.ready_offsets(first));
+                let units = offsets.take(size + 1).filter_map(|at| queue.unit_at(at).ok()?);
                 let due = units.filter_map(|unit| self.delayed_message(unit.physical_offset));
                 pages.push(page_of(due.collect(), size + 1));
             }
