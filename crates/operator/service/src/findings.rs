@@ -388,6 +388,22 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
             format!("One of the oldest deferred messages is {}/{offset} in {}.", queue.name(), queue.topic);
         found.push(Finding::new(Info, text, "Look at that message with `raftmq message show`."));
     }
+    let has_pull_consumers = group.clients.iter().any(|client| client.role == ClientRole::PullConsumer);
+    let may_wait = |queue: &&QueueProgress| {
+        let is_pulled = has_pull_consumers && queue.pulled_ms.is_some();
+        group.summary.has_conflicts
+            && queue.lag > queue.deferred
+            && (group.orderly || is_pulled || queue.locked_by.is_some())
+    };
+    if let Some(queue) = group.queues.iter().filter(may_wait).max_by_key(|queue| queue.lag_ms) {
+        let text = format!(
+            "Its consumers cannot defer messages, so the queue {} of {} may be waiting at offset {} for a consumer with another filter.",
+            queue.name(),
+            queue.topic,
+            queue.max_offset - (queue.lag - queue.deferred)
+        );
+        found.push(Finding::new(Info, text, "Look at that message with `raftmq message show`."));
+    }
     if !group.drains.is_empty() && group.drains.len() >= group.clients.len() {
         let remedy = "Start another consumer, or run `raftmq group change NAME --undrain CLIENT_ID`.";
         found.push(Finding::new(Warning, "All its consumers are drained, so it gets no messages.", remedy));
