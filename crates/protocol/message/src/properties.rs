@@ -110,41 +110,36 @@ pub mod names {
 /// Iterates over the `(key, value)` pairs of a list in order, skipping malformed entries.
 pub fn iter(properties: &str) -> impl Iterator<Item = (&str, &str)> {
     // Names are short, so a plain loop finds their end sooner than `split_once`.
-    let pairs = split_short_entries(properties).filter_map(|entry| {
+    let pairs = split_entries(properties).filter_map(|entry| {
         let at = entry.bytes().position(|byte| byte == KEY_END)?;
         Some((&entry[..at], &entry[at + 1..]))
     });
     pairs.filter(|(key, value)| !key.is_empty() && !value.is_empty())
 }
 
-/// Iterates over the raw text of each entry, without its terminator. Malformed and empty entries are included.
-fn split_at_pair_ends(properties: &str) -> impl Iterator<Item = &str> {
-    let mut start = 0;
-    let ends = memchr::memchr_iter(PAIR_END, properties.as_bytes()).chain([properties.len()]);
-    ends.map(move |end| {
-        let piece = &properties[start..end];
-        start = end + 1;
-        piece
-    })
-}
-
-/// Returns where the first entry ends: the position of the first 0x02, or the list's length if there is none. It compares eight
-/// bytes at once, as most entries are too short for [`memchr`] to be faster.
+/// Returns where the first entry ends: the position of the first 0x02, or the list's length if there is none.
 #[inline]
 pub fn find_pair_end(list: &[u8]) -> usize {
+    find_separator(list, PAIR_END)
+}
+
+/// Returns the position of the first `separator`, or the list's length if there is none. It compares eight bytes at once, as
+/// most entries are too short for `memchr` to be faster.
+#[inline]
+fn find_separator(list: &[u8], separator: u8) -> usize {
     /// The lowest bit of each of the eight bytes.
     const LOW_BITS: u64 = 0x0101_0101_0101_0101;
     let (words, rest) = list.as_chunks::<8>();
     for (at, word) in words.iter().enumerate() {
-        // A byte of `differs` is zero if the byte of the list is 0x02. The lowest bit that is set in `found` belongs to
-        // the first such byte.
-        let differs = u64::from_le_bytes(*word) ^ (LOW_BITS * PAIR_END as u64);
+        // A byte of `differs` is zero if the byte of the list is the separator. The lowest bit that is set in `found`
+        // belongs to the first such byte.
+        let differs = u64::from_le_bytes(*word) ^ (LOW_BITS * u64::from(separator));
         let found = differs.wrapping_sub(LOW_BITS) & !differs & (LOW_BITS << 7);
         if found != 0 {
             return at * 8 + found.trailing_zeros() as usize / 8;
         }
     }
-    let in_rest = rest.iter().position(|b| *b == PAIR_END).unwrap_or(rest.len());
+    let in_rest = rest.iter().position(|b| *b == separator).unwrap_or(rest.len());
     words.len() * 8 + in_rest
 }
 
@@ -158,7 +153,7 @@ pub fn get<'a>(properties: &'a str, name: &str) -> Option<&'a str> {
 #[inline]
 pub fn get_each<'a, const N: usize>(properties: &'a str, names: [&str; N]) -> [Option<&'a str>; N] {
     let mut values = [None; N];
-    for entry in split_short_entries(properties) {
+    for entry in split_entries(properties) {
         for (name, value) in names.iter().zip(&mut values) {
             if has_name(entry, name) && !name.is_empty() && entry.len() > name.len() + 1 {
                 *value = Some(&entry[name.len() + 1..]);
@@ -174,9 +169,10 @@ fn has_name(entry: &str, name: &str) -> bool {
     entry.as_bytes().get(name.len()) == Some(&KEY_END) && entry.starts_with(name)
 }
 
-/// Like [`split_at_pair_ends`], but faster for entries of the usual length, and without an empty entry after a final 0x02.
+/// Iterates over the raw text of each entry, without its terminator. Malformed and empty entries are included, but there is no
+/// empty entry after a final 0x02.
 #[inline]
-fn split_short_entries(properties: &str) -> impl Iterator<Item = &str> {
+fn split_entries(properties: &str) -> impl Iterator<Item = &str> {
     let mut rest = properties;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -194,19 +190,19 @@ fn split_short_entries(properties: &str) -> impl Iterator<Item = &str> {
 pub fn get_all<'a>(properties: &'a str, names: &[impl AsRef<str>], values: &mut [Option<&'a str>]) -> usize {
     /// The shortest entry has a key of one byte, 0x01, and a value of one byte.
     const ENTRY_LEN_MIN: usize = 3;
-    let mut count = 0;
-    for piece in split_at_pair_ends(properties) {
+    let mut count = usize::from(properties.as_bytes().last().is_none_or(|last| *last == PAIR_END));
+    for piece in split_entries(properties) {
         count += 1;
         if piece.len() < ENTRY_LEN_MIN {
             continue;
         }
-        let Some(key_end) = memchr::memchr(KEY_END, piece.as_bytes()) else { continue };
-        let (key, value) = (&piece[..key_end], &piece[key_end + 1..]);
-        if key.is_empty() || value.is_empty() {
+        let key_end = find_separator(piece.as_bytes(), KEY_END);
+        if key_end == 0 || key_end + 1 >= piece.len() {
             continue;
         }
-        if let Ok(at) = names.binary_search_by(|name| name.as_ref().cmp(key)) {
-            values[at] = Some(value);
+        let key = &piece.as_bytes()[..key_end];
+        if let Ok(at) = names.binary_search_by(|name| name.as_ref().as_bytes().cmp(key)) {
+            values[at] = Some(&piece[key_end + 1..]);
         }
     }
     count
@@ -238,7 +234,7 @@ pub fn remove(properties: &str, name: &str) -> String {
 /// Returns the list without the entries of these names.
 pub fn remove_all(properties: &str, names: &[&str]) -> String {
     let mut kept = String::with_capacity(properties.len() + 1);
-    for piece in split_short_entries(properties) {
+    for piece in split_entries(properties) {
         let is_named = names.iter().any(|name| has_name(piece, name));
         if !is_named && !piece.is_empty() {
             kept.push_str(piece);
