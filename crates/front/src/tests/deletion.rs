@@ -58,6 +58,7 @@ async fn send_and_get_offset(client: &mut Client, body: &'static str) -> i64 {
     SendResponse::decode(&client.call_ok(send("T", body)).await).unwrap().queue_offset
 }
 
+/// Returns the end of the queue. The answer waits until all acknowledged messages are visible, which a pull does not.
 async fn max_offset(client: &mut Client) -> i64 {
     client.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await
 }
@@ -245,12 +246,13 @@ async fn consumer_group_that_has_never_committed_is_sent_back_once_after_a_delet
     client.call_ok(put_group_with_reader("G", 0)).await;
     client.call_ok(create_topic_request()).await;
     send_and_get_offset(&mut client, "old").await;
-    assert_eq!(pull_from_start(&mut client).await.len(), 1);
+    assert_eq!((max_offset(&mut client).await, pull_from_start(&mut client).await.len()), (1, 1));
     client.call_ok(delete_topic_request()).await;
     client.call_ok(create_topic_request()).await;
     for _ in 0..2 {
         send_and_get_offset(&mut client, "new").await;
     }
+    assert_eq!(max_offset(&mut client).await, 2);
     assert_eq!(moved_to(&client.call(pull("T", 1, 0, "*")).await), 0);
     assert_eq!(pull_from_start(&mut client).await.len(), 2);
     f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
@@ -279,6 +281,7 @@ async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
     for _ in 0..3 {
         send_and_get_offset(&mut client, "new").await;
     }
+    assert_eq!(max_offset(&mut client).await, 3);
     let from_offset_2 = || pull("T", 2, 0, "*");
     let mut returning = broadcaster(&f, "returning").await;
     assert_eq!(moved_to(&returning.call(from_offset_2()).await), 0);
@@ -317,6 +320,7 @@ async fn queue_without_sends_is_in_use_until_each_broadcasting_consumer_has_read
     client.call_ok(put_group_with_reader("G", 0)).await;
     client.call_ok(create_topic_request()).await;
     send_and_get_offset(&mut client, "last").await;
+    assert_eq!(max_offset(&mut client).await, 1);
     let mut fast = broadcaster(&f, "fast").await;
     let mut slow = broadcaster(&f, "slow").await;
     assert_eq!(pull_from_start(&mut fast).await.len(), 1);

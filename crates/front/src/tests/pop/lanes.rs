@@ -60,6 +60,8 @@ async fn ended_lane_hands_its_backlog_and_its_retries_back_and_gets_nothing() {
     assert_eq!(lag(&f, "L"), 0);
     assert_eq!(Puller::push(&f, "L", "leftover", &[("T", "*")]).await.pull("T", 0, 0).await, (vec![], 0));
     assert!(change(&f, "L", &[(LANE_RULE, "5%")]).await.unwrap_err().contains("ended for good"));
+    drop(producer);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("L").is_empty()).await;
     delete(&f, "L").await.unwrap();
     f.stop().await;
 }
