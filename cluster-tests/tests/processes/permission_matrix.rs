@@ -33,6 +33,8 @@ const ADMIN: &str = "matrix-admin";
 const SECRET: &str = "matrix-secret";
 const WHITELISTED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const ACTIONS: [&str; 7] = ["Pub", "Sub", "Create", "Update", "Delete", "Get", "List"];
+/// A lane can be created only once, so each request adds a number to this name.
+const NEW_LANE: &str = "NewLane";
 /// The pause before a request is sent again that the group could not serve.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -103,6 +105,35 @@ fn read(path: &str) -> String {
 
 static FILE: LazyLock<SampleFile> =
     LazyLock::new(|| serde_json::from_str(&read("cluster-tests/compat/security/requests.json")).unwrap());
+
+/// The samples for lanes, pauses and drains, which set attributes with requests 200 and 225. RocketMQ has no such
+/// attributes, so the file has no samples for them.
+static DELIVERY_SAMPLES: LazyLock<Vec<Sample>> = LazyLock::new(|| {
+    let of_lane = |lane: &str| vec![format!("Group:{lane} Create"), "Group:Stable Update".to_owned()];
+    let own = || vec!["Group:Stable Create".to_owned()];
+    let changes = [
+        ("create a lane", NEW_LANE, json!({"+lane.base": "Stable", "+lane.rule": "1%"}), of_lane("New*")),
+        ("change a rule", "Canary", json!({"+lane.rule": "7%"}), of_lane("Canary")),
+        ("set an idle time", "Canary", json!({"+lane.idle.ms": "3600000"}), of_lane("Canary")),
+        ("end a lane", "Leaving", json!({"+lane.ended": "true"}), of_lane("Leaving")),
+        ("pause and limit", "Stable", json!({"+consume.paused": "true", "+consume.rate.limit": "5"}), own()),
+        ("drain", "Stable", json!({"+consume.draining": "client"}), own()),
+    ];
+    let mut samples = Vec::new();
+    for (name, group, attributes, needs) in changes {
+        let config = json!({"groupName": group, "attributes": attributes});
+        for (code, body) in [(225, json!({"groupConfigList": [config]})), (200, config)] {
+            let sample =
+                json!({"code": code, "name": name, "servers": ["broker"], "needs": needs, "body": body});
+            samples.push(serde_json::from_value(sample).unwrap());
+        }
+    }
+    samples
+});
+
+fn all_samples() -> impl Iterator<Item = &'static Sample> {
+    FILE.samples.iter().chain(&*DELIVERY_SAMPLES)
+}
 
 fn find_sample(code: i32) -> Option<&'static Sample> {
     FILE.samples.iter().find(|sample| sample.request.code == code)
@@ -342,6 +373,7 @@ struct Matrix {
     connections: BTreeMap<(Ipv4Addr, SocketAddr), TcpStream>,
     /// The remarks of the answers to unauthenticated callers.
     unauthenticated_remarks: BTreeSet<Option<String>>,
+    new_lanes: usize,
 }
 
 impl Matrix {
@@ -373,15 +405,22 @@ impl Matrix {
             accounts: BTreeMap::new(),
             connections: BTreeMap::new(),
             unauthenticated_remarks: BTreeSet::new(),
+            new_lanes: 0,
         };
         for (addr, requests) in [(leader, &FILE.broker_setup), (namesrv, &FILE.namesrv_setup)] {
             for request in requests {
                 call_until_success(addr, ADMIN, request.to_command(&matrix.values));
             }
         }
+        let lane = json!({"+lane.base": "Stable", "+lane.rule": "5%"});
+        for (name, attributes) in [("Stable", json!({})), ("Canary", lane.clone()), ("Leaving", lane)] {
+            let body = json!({"groupName": name, "attributes": attributes}).to_string();
+            let creation = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, Ext::new());
+            call_until_success(leader, ADMIN, creation.with_body(body));
+        }
         matrix.store_message(&FILE.message, "");
         matrix.store_message(&FILE.half_message, "half_");
-        for (caller, _) in FILE.samples.iter().flat_map(|sample| sample.cells(sample.servers[0])) {
+        for (caller, _) in all_samples().flat_map(|sample| sample.cells(sample.servers[0])) {
             if let Caller::Account(grants) = caller {
                 matrix.create_account(grants);
             }
@@ -458,7 +497,12 @@ impl Matrix {
     }
 
     fn send(&mut self, sample: &Sample, port: Port, caller: &Caller) -> Result<Command> {
-        let command = sample.request.to_command(&self.values);
+        let mut command = sample.request.to_command(&self.values);
+        let body = String::from_utf8_lossy(&command.body);
+        if body.contains(NEW_LANE) {
+            self.new_lanes += 1;
+            command.body = body.replace(NEW_LANE, &format!("{NEW_LANE}{}", self.new_lanes)).into();
+        }
         // A failed authentication pauses a connection, so such a caller gets a new one.
         let call_alone = |command| call(&mut connect(Ipv4Addr::LOCALHOST, port.addr)?, &command);
         let (from, command) = match caller {
@@ -517,7 +561,7 @@ fn every_port_serves_exactly_the_permitted_callers() {
     let group = SecuredGroup::start().unwrap();
     let mut matrix = Matrix::set_up(&group);
     let mut failures = Vec::new();
-    for sample in &FILE.samples {
+    for sample in all_samples() {
         for port in matrix.ports {
             for (caller, expected) in sample.cells(port.server) {
                 failures.extend(

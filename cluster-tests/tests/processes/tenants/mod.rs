@@ -8,6 +8,7 @@
 //! | `choices` | the values that A tries in each field |
 //! | `remoting_rows`, `grpc_rows`, `http_rows` | A's requests, from the table of each protocol |
 //! | `rates` | tests of the rate limits |
+//! | `deployments` | tests of lanes, pauses, drains and deferred messages |
 //! | `indirect` | tests of requests that reach another user without naming it |
 //!
 //! `TENANTS_SEED=N` selects another order of the requests, and other combinations of values.
@@ -15,6 +16,7 @@
 mod children;
 mod choices;
 mod client;
+mod deployments;
 mod grpc_rows;
 mod http_rows;
 mod indirect;
