@@ -99,4 +99,10 @@ pub(super) enum Operation {
     Restore,
     Rescue,
     Deny,
+    /// The consumer group is paused, and then gets a rate limit.
+    Throttle,
+    /// Two versions of a consumer run side by side, and only the filter of the new one matches the messages.
+    ChangeFilter,
+    /// A lane takes all messages, and ends before it has consumed them.
+    Lane,
 }

@@ -19,8 +19,10 @@ use crate::TIMEOUT;
 /// Each cell has this many messages.
 pub(super) const MESSAGES: usize = 3;
 /// A lease of this length outlasts the test.
-const LONG_LEASE_MS: u64 = 3_600_000;
-const SHORT_LEASE_MS: u64 = 100;
+pub(super) const LONG_LEASE_MS: u64 = 3_600_000;
+pub(super) const SHORT_LEASE_MS: u64 = 100;
+/// All messages of the cells have this tag.
+pub(super) const TAG: &str = "refund";
 pub(super) const LITE_TOPIC: &str = "chat";
 
 /// The reason why the messages of a cell cannot be received yet.
@@ -151,10 +153,8 @@ impl Cell {
         site.send(&self.topic, 0, &format!("UNIQ_KEY={body} {}", self.properties_for_queue()), body).map(drop)
     }
 
-    /// Creates the topic and the consumer group, and sends the messages.
+    /// Sends the messages.
     pub(super) fn send(&self, site: &Site) -> Result<()> {
-        self.create_topic(site)?;
-        self.create_group(site, self.group())?;
         for (number, body) in self.bodies().iter().enumerate() {
             let of_kind = match self.message {
                 Message::Plain => String::new(),
@@ -165,8 +165,11 @@ impl Cell {
                 Message::Transactional => format!("TRAN_MSG=true PGROUP={}", self.topic),
                 Message::WithPriority => format!("_SYS_MSG_PRIORITY_={number}"),
             };
-            let properties =
-                format!("UNIQ_KEY={body} KEYS={} {of_kind} {}", self.topic, self.properties_for_queue());
+            let properties = format!(
+                "UNIQ_KEY={body} KEYS={} TAGS={TAG} {of_kind} {}",
+                self.topic,
+                self.properties_for_queue()
+            );
             site.send(&self.topic, 0, &properties, body)?;
         }
         if self.pending() != Some(Pending::Waiting) {
@@ -276,7 +279,7 @@ impl Cell {
         }
     }
 
-    fn wait_for_messages(&self, site: &Site, name: &str) -> Result<()> {
+    pub(super) fn wait_for_messages(&self, site: &Site, name: &str) -> Result<()> {
         eventually(|| require_equal("listed messages", self.list(site, name)?, self.bodies()))
     }
 
@@ -362,7 +365,7 @@ pub(super) fn lag_of(site: &Site, group: &str) -> Result<u64> {
     Ok(site.api(GetGroup { group: group.to_owned() })?.summary.lag)
 }
 
-fn received_in(answer: &Command) -> Result<Vec<Received>> {
+pub(super) fn received_in(answer: &Command) -> Result<Vec<Received>> {
     match answer.code {
         response::SUCCESS => {}
         response::POLLING_TIMEOUT => return Ok(Vec::new()),
@@ -378,7 +381,7 @@ fn received_in(answer: &Command) -> Result<Vec<Received>> {
 }
 
 /// Ends all leases of a consumer group, as an operator does.
-fn end_leases(site: &Site, group: &str, end: LeaseEnd) -> Result<()> {
+pub(super) fn end_leases(site: &Site, group: &str, end: LeaseEnd) -> Result<()> {
     let in_flight = site.api(ListInFlight { group: group.to_owned(), ..Default::default() })?.items;
     for InFlightMessage { topic, queue, offset, .. } in in_flight {
         site.api(EndLease {

@@ -7,10 +7,12 @@
 //! | `axes` | the kinds of queues and of messages, the places and the operations |
 //! | `cell` | one combination, with its topic, its consumer group and its messages |
 //! | `operations` | what each operation does, and the result that it has to have |
+//! | `deployments` | the operations that change filters, end lanes and slow consumers down |
 //! | `site` | the node |
 
 mod axes;
 mod cell;
+mod deployments;
 mod operations;
 mod site;
 
@@ -58,7 +60,7 @@ fn check_all_cells(place: Place) {
     let mut site = Site::start();
     let mut live = Run::of(place, |operation| operation != Operation::Restore);
     let mut restored = Run::of(place, |operation| operation == Operation::Restore);
-    for step in [Cell::send, Cell::fail, Cell::begin] {
+    for step in [operations::create, Cell::send, Cell::fail, Cell::begin] {
         live.step(&site, step);
         restored.step(&site, step);
     }
@@ -79,7 +81,9 @@ fn check_all_cells(place: Place) {
         // The copies that operations have made are then in the archive too.
         site.push_all_out_of_the_log();
     }
-    live.step(&site, operations::verify);
+    for step in [operations::verify, deployments::start_consumer, deployments::verify] {
+        live.step(&site, step);
+    }
 
     site.stop_node();
     site.run(&format!("restore {BACKUP} --dir restored")).unwrap();

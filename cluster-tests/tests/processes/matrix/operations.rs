@@ -11,12 +11,23 @@ use raftmq_remoting::codes::response;
 
 use super::axes::{Kind, Message, Operation, Place};
 use super::cell::{Cell, MESSAGES, Pending, body_of, eventually, lag_of, require_equal, sorted};
+use super::deployments;
 use super::site::{OWNER, SECRET, Site};
 
 /// The folder of the backup that is made before all operations.
 pub(super) const BACKUP: &str = "copy";
 const ALL: u64 = MESSAGES as u64;
 const OUTSIDER: &str = "outsider";
+
+/// Creates the topic and the consumer group, before the messages are sent.
+pub(super) fn create(cell: &Cell, site: &Site) -> Result<()> {
+    cell.create_topic(site)?;
+    if cell.operation == Operation::Lane {
+        deployments::create_family(cell, site)
+    } else {
+        cell.create_group(site, cell.group())
+    }
+}
 
 pub(super) fn act(cell: &Cell, site: &Site) -> Result<()> {
     match cell.operation {
@@ -30,6 +41,11 @@ pub(super) fn act(cell: &Cell, site: &Site) -> Result<()> {
         Operation::BackUp => find_in_backup(cell, site),
         Operation::Rescue => rescue(cell, site),
         Operation::Deny => deny(cell, site),
+        Operation::Throttle => deployments::pause(cell, site),
+        Operation::ChangeFilter if cell.pending().is_none() => deployments::run_two_versions(cell, site),
+        Operation::Lane if cell.pending() != Some(Pending::Waiting) => deployments::end_lane(cell, site),
+        // Pending messages meet the two versions or the end of their lane after the restart.
+        Operation::ChangeFilter | Operation::Lane => Ok(()),
         Operation::Consume | Operation::Resend | Operation::Restore => Ok(()),
     }
 }
@@ -62,7 +78,12 @@ fn outlives_retention(cell: &Cell) -> bool {
 }
 
 pub(super) fn go_on(cell: &Cell, site: &Site) -> Result<()> {
-    if cell.operation == Operation::Resend { resend(cell, site) } else { Ok(()) }
+    match cell.operation {
+        Operation::Resend => resend(cell, site),
+        Operation::ChangeFilter if cell.pending().is_some() => deployments::run_two_versions(cell, site),
+        Operation::Lane if cell.pending() == Some(Pending::Waiting) => deployments::end_lane(cell, site),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn verify(cell: &Cell, site: &Site) -> Result<()> {
@@ -86,6 +107,9 @@ pub(super) fn verify(cell: &Cell, site: &Site) -> Result<()> {
         }
         Operation::Rescue => require_rescued(cell, site),
         Operation::Deny => require_denial(cell, site).and_then(|()| cell.require_delivery(site)),
+        Operation::Throttle => deployments::require_throttled(cell, site),
+        // The broker copies these messages only for a running consumer, so `deployments::verify` checks them later.
+        Operation::ChangeFilter | Operation::Lane => Ok(()),
     }
 }
 

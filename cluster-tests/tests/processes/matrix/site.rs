@@ -10,12 +10,12 @@ use std::process::Child;
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
 use raftmq_api::{ChangeSetting, CreateTopic, HttpRequest, Operation, PutUser, Request, UserRole};
-use raftmq_cluster_tests::attack::call_over;
+use raftmq_cluster_tests::attack::{call_over, receive_reply};
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::encode::encode_command;
 use raftmq_remoting::{Command, Ext, signature};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::TIMEOUT;
 use crate::folder::{Folder, address_flags, stop, wait_until};
@@ -161,15 +161,40 @@ impl Site {
         require_success(self.exchange(OWNER, send)?)
     }
 
-    fn exchange(&self, user: &str, mut request: Command) -> Result<Command> {
-        signature::sign(&mut request, user, SECRET.as_bytes());
-        let mut bytes = BytesMut::new();
-        encode_command(&request, &mut bytes)?;
+    /// Registers a consumer that subscribes to one topic with a filter of tags. It runs until its connection is dropped.
+    pub(super) fn join(&self, group: &str, client_id: &str, topic: &str, filter: &str) -> Result<TcpStream> {
+        let subscription =
+            json!({"topic": topic, "expressionType": "TAG", "subString": filter, "subVersion": 1});
+        let consumer = json!({"groupName": group, "subscriptionDataSet": [subscription]});
+        let body = json!({"clientID": client_id, "consumerDataSet": [consumer]});
+        let heartbeat = Command::request(request::HEART_BEAT, Ext::new()).with_body(body.to_string());
+        let mut stream = TcpStream::connect(self.ports.addr(PortKind::Client))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.write_all(&encode_signed(OWNER, heartbeat)?)?;
+        let mut input = BytesMut::new();
+        // The broker may announce the change of the consumers before it answers.
+        loop {
+            let answer = receive_reply(&mut stream, &mut input)?;
+            if answer.is_response() {
+                return require_success(answer).map(|_| stream);
+            }
+        }
+    }
+
+    fn exchange(&self, user: &str, request: Command) -> Result<Command> {
+        let bytes = encode_signed(user, request)?;
         let mut connection = self.connection.borrow_mut();
         let stream =
             connection.get_or_insert_with(|| TcpStream::connect(self.ports.addr(PortKind::Client)).unwrap());
         call_over(stream, &bytes, TIMEOUT)
     }
+}
+
+fn encode_signed(user: &str, mut request: Command) -> Result<BytesMut> {
+    signature::sign(&mut request, user, SECRET.as_bytes());
+    let mut bytes = BytesMut::new();
+    encode_command(&request, &mut bytes)?;
+    Ok(bytes)
 }
 
 fn parse_fields(fields: &str) -> Result<Ext> {
