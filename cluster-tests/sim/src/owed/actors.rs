@@ -67,9 +67,14 @@ impl Actors {
         }
         for group in 0..GROUPS {
             for topic in 0..TOPICS {
-                let verdicts = vec![Verdict::Ack; 32];
-                let step = Step::Consume { group, consumer: 0, topic, invisible_s: 20, verdicts };
-                Box::pin(self.execute(step)).await?;
+                for consumer in 0..CONSUMERS_PER_GROUP {
+                    // Deferred messages wait until the broker knows that all consumers match them.
+                    if consumer == 0 || self.consumers[group][consumer].has_outdated_filter(topic) {
+                        let verdicts = vec![Verdict::Ack; 32];
+                        let step = Step::Consume { group, consumer, topic, invisible_s: 20, verdicts };
+                        Box::pin(self.execute(step)).await?;
+                    }
+                }
             }
         }
         let mut events = self.session.events[earlier..].iter();
@@ -158,6 +163,7 @@ impl Actors {
             }
             Step::Wait { .. }
             | Step::Lite(_)
+            | Step::Deploy(_)
             | Step::ExpireLog
             | Step::ExpireLogBefore(_)
             | Step::Archive

@@ -40,6 +40,10 @@ pub(super) struct Consumer {
     index: usize,
     pub(super) protocol: Protocol,
     pub(super) filter: Filter,
+    /// True if the consumer does not subscribe to the last topic.
+    pub(super) drops_topic: bool,
+    /// The filter of the last gRPC receive in each topic. The broker learns of another filter only with the next receive.
+    received_with: [Option<Filter>; TOPICS],
     /// The number of crashes. Each start has a new client id.
     crashes: usize,
     is_running: bool,
@@ -76,8 +80,16 @@ impl Consumer {
         Self { group, index, ..Self::default() }
     }
 
-    fn id(&self) -> String {
+    pub(super) fn id(&self) -> String {
         format!("consumer-{}-{}@{}", self.group, self.index, self.crashes)
+    }
+
+    /// Registers the consumer, unless it runs already.
+    pub(super) async fn start(&mut self, session: &mut Session) -> Result<()> {
+        if !std::mem::replace(&mut self.is_running, true) {
+            self.send_heartbeat(session).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn crash(&mut self, session: &mut Session) {
@@ -86,7 +98,13 @@ impl Consumer {
             session.record(Event::Crashed { group: self.group, consumer: self.index });
             self.crashes += 1;
             self.held.clear();
+            self.received_with = Default::default();
         }
+    }
+
+    /// Returns true if the broker still knows an earlier filter of the consumer, and so takes it for an old version.
+    pub(super) fn has_outdated_filter(&self, topic: usize) -> bool {
+        self.received_with[topic].is_some_and(|known| known != self.filter)
     }
 
     pub(super) fn note_interruption(&self, session: &mut Session) {
@@ -124,7 +142,8 @@ impl Consumer {
                 "subVersion": session.now_ms(),
             })
         };
-        let topics = (0..TOPICS).map(|topic| (session.names.topic(topic), self.filter));
+        let topics = (0..TOPICS - usize::from(self.drops_topic))
+            .map(|topic| (session.names.topic(topic), self.filter));
         let all: Vec<_> =
             topics.chain([(format!("%RETRY%{group}"), Filter::All)]).map(subscription).collect();
         let consumer = json!({
@@ -144,9 +163,7 @@ impl Consumer {
         invisible_s: u32,
         verdicts: &[Verdict],
     ) -> Result<()> {
-        if !std::mem::replace(&mut self.is_running, true) {
-            self.send_heartbeat(session).await?;
-        }
+        self.start(session).await?;
         let is_push = self.protocol == Protocol::GrpcPush;
         let batch = Batch {
             id: batch,
@@ -246,7 +263,10 @@ impl Consumer {
     async fn pop(&mut self, session: &mut Session, batch: Batch, verdicts: &[Verdict]) -> Result<()> {
         let popped = match self.protocol {
             Protocol::Pop => self.pop_by_remoting(session, &batch, verdicts.len()).await?,
-            _ => self.pop_by_grpc(session, &batch, verdicts.len()).await?,
+            _ => {
+                self.received_with[batch.topic] = Some(self.filter);
+                self.pop_by_grpc(session, &batch, verdicts.len()).await?
+            }
         };
         let Some(popped) = popped else {
             self.note_interruption(session);

@@ -13,6 +13,7 @@ pub(super) const LEADER_TIMEOUT_S: u32 = 90;
 
 type ClusterAction = Box<dyn FnOnce(&mut Cluster) + Send>;
 
+#[derive(Clone)]
 pub(super) struct Controller(mpsc::UnboundedSender<ClusterAction>);
 
 /// Returns the options of a cluster with one group.

@@ -9,6 +9,7 @@
 //! | `reports`, `comparison`, `violation` | the broker's reports, and their comparison with the model |
 //! | `run`, `controller` | one sequence with a broker of its own, whose simulation it controls |
 //! | `lite` | the steps, the clients and the model for lite topics |
+//! | `deployments` | the steps, the clients and the model for changing filters, lanes, pauses and limits |
 //! | `scripts` | the same clients with full disks, wrong clocks, long delays and an archive |
 //! | `under_faults` | the same steps in a run of the cluster simulator |
 //! | `outliving_timers` | timers whose segments expire in such a run |
@@ -22,6 +23,7 @@ mod consumer;
 mod controller;
 mod debt;
 mod deletion_race;
+mod deployments;
 mod event;
 mod generators;
 mod lifetimes;
@@ -39,6 +41,7 @@ mod under_faults;
 mod violation;
 
 pub(crate) use deletion_race::race_deletions;
+pub use deployments::DEPLOYMENT_SITUATIONS;
 pub(crate) use outliving_timers::OutlivingTimers;
 pub use run::{ARCHIVE_READS, Outcome, run};
 pub(crate) use scripts::run_script;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::debt::{Debt, EARLY_MS, LATE_MS, Lease, State};
 use super::event::{Batch, Event, Position, RETRY_DELAY_MS};
 use super::lifetimes::Lifetimes;
-use super::step::{GROUPS, Protocol, TOPICS, Verdict};
+use super::step::{Filter, GROUPS, Protocol, TOPICS, Verdict};
 use super::violation::{Rule, Violation};
 
 pub(super) const DEFAULT_MAX_RETRIES: u64 = 16;
@@ -43,6 +43,8 @@ pub(super) struct Group {
     pub(super) max_retries: u64,
     /// The topics in which the group has an offset.
     pub(super) begun_topics: BTreeSet<usize>,
+    /// The filter of each consumer's last gRPC receive, by topic and consumer. It counts until that consumer receives again.
+    receive_filters: BTreeMap<(usize, usize), Filter>,
     /// The last committed offset that the broker has shown, by topic and queue.
     pub(super) committed: BTreeMap<(usize, u32), u64>,
     /// The physical offsets of the dead letters that the broker has shown, with their store times.
@@ -223,6 +225,12 @@ impl Model {
         let may_start_late = matches!(batch.protocol, Protocol::GrpcSimple | Protocol::GrpcPush)
             && !self.groups[group].begun_topics.contains(&topic)
             && self.messages.values().any(|own| self.lifetimes.may_expire(topic, now_ms - own.sent_ms));
+        let known = &mut self.groups[group].receive_filters;
+        if matches!(batch.protocol, Protocol::GrpcSimple | Protocol::GrpcPush) {
+            known.insert((topic, batch.consumer), batch.filter);
+        }
+        let rivals = known.range((topic, 0)..(topic + 1, 0)).map(|(_, filter)| *filter);
+        let rivals: Vec<_> = rivals.filter(|filter| *filter != batch.filter).collect();
         let mut broken = Vec::new();
         for (number, message) in self.messages.iter_mut().filter(|(_, message)| message.topic == topic) {
             let debt = &mut message.debts[group];
@@ -234,6 +242,8 @@ impl Model {
             let is_overtaken = last_offsets.get(&place.queue) > Some(&place.offset);
             if !batch.filter.accepts(*number) && (debt.state == State::Ready || debt.may_repeat) {
                 debt.is_optional = true;
+                // A message that another consumer's filter matches may be deferred, and then arrives as a retry.
+                debt.may_repeat |= rivals.iter().any(|filter| filter.accepts(*number));
                 if is_overtaken && batch.protocol != Protocol::Pull && !debt.may_repeat {
                     debt.state = State::FilteredOut;
                 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::actors::{Actors, READ_WRITE};
 use super::consumer::Consumer;
 use super::controller::{Controller, LEADER_TIMEOUT_S, one_group};
+use super::deployments::DeploymentActors;
 use super::generators::RESTRICTING_SETTINGS;
 use super::lifetimes::HOUR_MS;
 use super::lite::LiteActors;
@@ -131,6 +132,9 @@ impl Run {
         if steps.iter().any(|step| matches!(step, Step::Lite(_) | Step::ExpireLogBefore(_))) {
             return Box::pin(self.execute_with_lite_topics(steps)).await;
         }
+        if steps.iter().any(|step| matches!(step, Step::Deploy(_))) {
+            return Box::pin(self.execute_with_deployments(steps)).await;
+        }
         for step in steps {
             self.steps += 1;
             self.await_near_deliveries().await?;
@@ -156,6 +160,26 @@ impl Run {
             Box::pin(self.lite.compare(&mut self.actors.session)).await?;
         }
         Box::pin(self.lite.drain(&mut self.actors.session)).await
+    }
+
+    async fn execute_with_deployments(&mut self, steps: Vec<Step>) -> Result<()> {
+        let mut family = Box::new(DeploymentActors::new(self.controller.clone()));
+        Box::pin(family.open(&mut self.actors.session)).await?;
+        for step in steps {
+            self.steps += 1;
+            match step {
+                Step::Deploy(step) => Box::pin(family.execute(&mut self.actors.session, step)).await?,
+                Step::Wait { seconds } => family.wait(&mut self.actors.session, seconds).await?,
+                Step::Restart { .. } | Step::ChangeLeader { .. } => {
+                    Box::pin(family.prepare_outage(&mut self.actors.session, &step)).await?;
+                    Box::pin(self.execute(step.clone())).await?;
+                    family.note_outage(&mut self.actors.session, &step);
+                }
+                step => Box::pin(self.execute(step)).await?,
+            }
+            family.apply_events(&mut self.actors.session)?;
+        }
+        Box::pin(family.drain(&mut self.actors.session)).await
     }
 
     /// Waits until the new group accepts a setting, which needs its feature level.

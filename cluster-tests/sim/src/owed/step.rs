@@ -30,8 +30,10 @@ pub enum Names {
 }
 
 impl Names {
+    /// The indexes from [`GROUPS`] on stand for lanes.
     pub(super) fn group(self, index: usize) -> String {
         match self {
+            _ if index >= GROUPS => format!("lane-{index}"),
             Self::Plain => ["billing", "shipping"][index].to_owned(),
             Self::GroupLikePair | Self::EqualPairs => ["shop", "shop_orders"][index].to_owned(),
             Self::Longest => format!("{index:g>120}"),
@@ -172,6 +174,7 @@ pub enum Step {
         code: i32,
     },
     Lite(LiteStep),
+    Deploy(DeployStep),
 
     Wait {
         seconds: u32,
@@ -287,7 +290,7 @@ pub enum LeaderChange {
     ToRebuiltMember,
 }
 
-/// A consumer of lite topics.
+/// A consumer of lite topics, or a consumer in a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Client {
     pub group: usize,
@@ -325,4 +328,63 @@ pub enum LiteStep {
     RecreateGroup {
         group: usize,
     },
+}
+
+/// A step for the first consumer group and its lanes. A step that names a lane does nothing before that lane is created.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum DeployStep {
+    /// Sets the protocol of all consumers. The step does nothing once a consumer has started.
+    UseProtocol {
+        protocol: Protocol,
+    },
+    /// Replaces one consumer by a version with this filter. Only a consumer of the base group can drop the last topic.
+    Start {
+        client: Client,
+        filter: Filter,
+        drops_topic: bool,
+    },
+    Stop {
+        client: Client,
+    },
+    Consume {
+        client: Client,
+        topic: usize,
+        verdicts: Vec<Verdict>,
+    },
+    /// Creates a lane, or changes its rule.
+    SetRule {
+        lane: usize,
+        rule: LaneRule,
+    },
+    EndLane {
+        lane: usize,
+    },
+    /// Stops the consumers of a lane, gives the lane an idle time, and waits until the lane has ended.
+    AbandonLane {
+        lane: usize,
+    },
+    Pause {
+        group: usize,
+        is_on: bool,
+    },
+    Limit {
+        group: usize,
+        is_on: bool,
+    },
+    Drain {
+        client: Client,
+        is_on: bool,
+    },
+    /// Deletes the offsets of the base group in the last topic.
+    DeleteOffsets,
+    DiscardDeferred {
+        group: usize,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LaneRule {
+    Percent(u64),
+    Even,
+    Odd,
 }

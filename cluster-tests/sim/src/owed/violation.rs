@@ -31,6 +31,12 @@ pub enum Rule {
     Expiry,
     /// Pending messages do not keep segments from expiring.
     Held,
+    /// A message reaches only the consumer group that owns it among a base group and its lanes.
+    Owner,
+    /// A paused consumer group and a drained consumer get nothing, and a rate limit holds.
+    Pace,
+    /// The broker accepts and refuses the changes of operators as documented.
+    Refusal,
     /// The broker answers, and nothing panics.
     Service,
 }

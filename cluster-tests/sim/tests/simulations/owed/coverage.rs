@@ -43,17 +43,23 @@ fn table_rows(page: &str) -> impl Iterator<Item = Vec<&str>> {
     rows.map(|row| row.split(" | ").map(|cell| cell.trim_matches('`')).collect())
 }
 
-/// A name in this table is a text, a constant for lite topics, or a constant that spells it.
+/// The modules whose constants name attributes, each with its source.
+const CONSTANTS: [(&str, &str); 2] = [
+    ("lite_attributes", include_str!("../../../../../crates/broker/src/state/lite_attributes.rs")),
+    ("delivery_attributes", include_str!("../../../../../crates/broker/src/state/delivery_attributes.rs")),
+];
+
+/// A name in this table is a text, a constant from one of [`CONSTANTS`], or a constant that spells it.
 fn attributes() -> Vec<String> {
     let table = include_str!("../../../../../crates/broker/src/metadata/attributes.rs");
-    let constants = include_str!("../../../../../crates/broker/src/state/lite_attributes.rs");
     let (table, _) = table.split_once("pub struct AttributeChanges").unwrap();
     let rows = table.lines().map(str::trim_start).filter_map(|line| {
         line.strip_prefix("name: ").or_else(|| Some(line.strip_prefix("Attribute::")?.split_once('(')?.1))
     });
     let names = rows.filter_map(|row| row.split(',').next()).filter(|name| !name.starts_with('&'));
-    let spell = |name: &str| match name.strip_prefix("lite_attributes::") {
-        Some(constant) => {
+    let spell = |name: &str| match name.split_once("::") {
+        Some((module, constant)) => {
+            let (_, constants) = CONSTANTS.iter().find(|(known, _)| *known == module).unwrap();
             let (_, definition) = constants.split_once(&format!("const {constant}:")).unwrap();
             definition.split('"').nth(1).unwrap().to_owned()
         }

@@ -8,13 +8,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
-use raftmq_sim::owed::{ARCHIVE_READS, Sequence};
+use raftmq_sim::owed::{ARCHIVE_READS, DEPLOYMENT_SITUATIONS, Sequence};
 
 /// The fixed seeds are split into parts of this size, so that a test runner can spread them over its processors.
 const PART_SEEDS: u64 = 50;
 const FIXED_SEEDS: u64 = 4 * PART_SEEDS;
 const FIXED_LITE_SEEDS: u64 = 15;
 const FIXED_ARCHIVE_SEEDS: u64 = 16;
+const FIXED_DEPLOYMENT_SEEDS: u64 = 12;
+const DEPLOYMENT_ONE_IN: u64 = 5;
 const LITE_ONE_IN: u64 = 7;
 const ARCHIVE_ONE_IN: u64 = 4;
 
@@ -32,6 +34,11 @@ fn run_seeds(seeds: Range<u64>) -> BTreeSet<String> {
 #[test]
 fn first_sequences_agree_with_the_model_and_use_every_operation() {
     let mut used = run_fixed((0..FIXED_LITE_SEEDS).map(Sequence::of_lite_topics));
+    let of_deployments = run_fixed((0..FIXED_DEPLOYMENT_SEEDS).map(Sequence::of_deployments));
+    for situation in DEPLOYMENT_SITUATIONS {
+        assert!(of_deployments.contains(situation), "no sequence has reached this situation: {situation}");
+    }
+    used.extend(of_deployments);
     used.extend(run_seeds(0..PART_SEEDS));
     // If these sequences miss an operation, those of the other parts may still use it.
     for seed in PART_SEEDS..FIXED_SEEDS {
@@ -86,7 +93,9 @@ fn fresh_sequences_agree_with_the_model() {
     let draw = |seed: u64| match only.as_deref() {
         Some("lite") => Sequence::of_lite_topics(seed),
         Some("archive") => Sequence::of_seed(seed).with_archive(),
-        Some(other) => panic!("RAFTMQ_MODEL_ONLY is {other:?}: use lite or archive"),
+        Some("deployments") => Sequence::of_deployments(seed),
+        Some(other) => panic!("RAFTMQ_MODEL_ONLY is {other:?}: use lite, archive or deployments"),
+        None if seed.is_multiple_of(DEPLOYMENT_ONE_IN) => Sequence::of_deployments(seed),
         None if seed.is_multiple_of(LITE_ONE_IN) => Sequence::of_lite_topics(seed),
         None if seed.is_multiple_of(ARCHIVE_ONE_IN) => Sequence::of_seed(seed).with_archive(),
         None => Sequence::of_seed(seed),
