@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use raftmq_api::{ChangeGroup, CreateGroup, GetGroup, GroupSummary, LeaseEnd};
 use raftmq_remoting::codes::request;
 
-use super::axes::{Kind, Message, Operation};
+use super::axes::{Kind, Message, Operation, Place};
 use super::cell::{
     Cell, LONG_LEASE_MS, MESSAGES, SHORT_LEASE_MS, TAG, end_leases, eventually, lag_of, received_in,
     require_equal,
@@ -49,6 +49,12 @@ pub(super) fn require_throttled(cell: &Cell, site: &Site) -> Result<()> {
     })?;
     let queues = if cell.message == Message::WithPriority && !cell.queue.is_child() { MESSAGES } else { 1 };
     ensure!(first.len() <= queues, "one answer has {} messages despite the limit", first.len());
+    if cell.queue.is_child() && cell.place == Place::Carried {
+        // The messages that the answer has left out are in flight as well, so acknowledging all leases would drop them.
+        end_leases(site, &group, LeaseEnd::Release)?;
+        site.api(ChangeGroup { group, rate_limit: Some(0), ..Default::default() })?;
+        return cell.require_delivery(site);
+    }
     end_leases(site, &group, LeaseEnd::Acknowledge)?;
     let mut rest = cell.bodies();
     rest.retain(|body| first.iter().all(|message| message.body != *body));

@@ -108,7 +108,7 @@ impl<C: Connection> Broker<C> {
     /// Checks that offsets can be copied between two consumer groups. The destination may be missing.
     ///
     /// # Errors
-    /// Only one of them consumes the lite topics of a parent, or the destination is a lane.
+    /// Only one of them consumes the lite topics of a parent, the destination is a lane, or the source has lanes.
     pub fn check_offset_copy<'a>(
         &self,
         source: &'a str,
@@ -117,9 +117,15 @@ impl<C: Connection> Broker<C> {
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
         let is_lane =
             self.replica.state().groups.get(destination).is_some_and(|group| group.lane().is_some());
+        let has_lanes =
+            self.replica.state().lanes.family_of(source).is_some_and(|family| family.base == source);
         let reason = match (parent_of(source), parent_of(destination)) {
             _ if is_lane => format!(
                 "{destination} is a lane, whose messages {source} has not consumed: a lane starts at the right offsets by itself"
+            ),
+            _ if has_lanes => format!(
+                "{source} has lanes, whose unconsumed messages {destination} would skip: first end the lanes and let \
+                 {source} take over their messages, or reset {destination} to a time instead"
             ),
             (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
                 "{source} consumes the lite topics of {parent}: first create or change {destination} with the \

@@ -27,7 +27,8 @@ pub(crate) fn group_creation(new: &CreateGroup) -> Result<GroupChange, Problem> 
 pub(crate) fn group_change(request: &ChangeGroup) -> Result<GroupChange, Problem> {
     let mut attributes = attribute_changes(&request.attributes)?;
     let mut cleared = Vec::new();
-    let idle_ms = request.lane_idle_time.as_deref().map(parse_duration).transpose()?;
+    let parse_idle_time = |text: &str| if text == "0" { Ok(0) } else { parse_duration(text) };
+    let idle_ms = request.lane_idle_time.as_deref().map(parse_idle_time).transpose()?;
     if idle_ms.is_some_and(|ms| (1..1000).contains(&ms)) {
         return Err(
             ProblemKind::Invalid.with("the idle time of a lane has to be at least 1s, or 0 for never")

@@ -530,11 +530,9 @@ impl<'a> SubscriptionPlan<'a> {
         Ok(self.cursors.get(&source).copied().unwrap_or_default())
     }
 
-    fn sieve_of_redelivery(&self, collection: &Collection<'_>, source: Source) -> Sieve {
+    fn reading_of_redelivery<'c>(&'c self, collection: &'c Collection<'_>, source: Source) -> Reading<'c> {
         let Collection { group, receive, .. } = collection;
-        let reading =
-            Reading { group, topic: self.topic, queue_id: source.queue_id, filter: &receive.filter };
-        self.sources.gate.sieve_of_pop(reading, true)
+        Reading { group, topic: self.topic, queue_id: source.queue_id, filter: &receive.filter }
     }
 
     /// Returns true if a message in flight has to wait for another consumer, because only that one's filter matches it.
@@ -565,12 +563,17 @@ impl<'a> SubscriptionPlan<'a> {
     fn redeliver(&mut self, collection: &mut Collection<'_>, source: Source, leases: &QueueLeases) {
         let head = leases.messages_from(0).next().filter(|_| self.may_redeliver(collection, source, leases));
         let Some((first, head)) = head else { return };
-        let sieve = self.sieve_of_redelivery(collection, source);
         let queue = self.queue_of(source);
         let is_pardoned = self.sources.confirmations.may_pardon(&queue, first, head);
         let is_free = is_pardoned || collection.repeats(&head);
         // After a second interruption the first message comes alone, in case another one was the cause.
         let count = if head.is_interrupted() && !is_free { 1 } else { collection.messages_left };
+        let reading = self.reading_of_redelivery(collection, source);
+        let sieve = self.sources.gate.sieve_of_pop(reading, true);
+        let Ok(count) = self.sources.gate.admit(reading, count.min(leases.count())) else {
+            self.looks_again = true;
+            return;
+        };
         let mut batch = PoppedBatch {
             is_retry: source.is_retry,
             queue_id: source.queue_id,

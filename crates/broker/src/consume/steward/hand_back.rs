@@ -51,15 +51,15 @@ pub(super) async fn hand_back<C: Connection>(
     Ok(has_more)
 }
 
-/// Returns the filters of which a lane's message has to match one to stay owed: those of the base group, and the last ones of
-/// the lane. It is empty if nobody knows what the consumers want.
+/// Returns the filters of which a lane's message has to match one to stay owed: the running and the recorded ones of the base
+/// group, and the last ones of the lane. It is empty if nobody knows what the consumers want.
 fn wanted_by(state: &State, queue: &PopQueue, takers: &Takers) -> Vec<Filter> {
-    let deployment = state.deployments.get(&queue.group);
-    let of_lane =
-        deployment.iter().flat_map(|known| &known.filters).filter(|known| known.topic == queue.topic);
-    let of_lane =
-        of_lane.filter_map(|known| Filter::parse(&known.expression, Some(&known.expression_type)).ok());
-    of_lane.chain(takers.filters_of(&queue.topic).cloned()).collect()
+    let deployments = [state.deployments.get(&queue.group), state.deployments.get(takers.group())];
+    let recorded = deployments.iter().flatten().flat_map(|known| &known.filters);
+    let of_topic = recorded.filter(|known| known.topic == queue.topic);
+    let parsed =
+        of_topic.filter_map(|known| Filter::parse(&known.expression, Some(&known.expression_type)).ok());
+    parsed.chain(takers.filters_of(&queue.topic).cloned()).collect()
 }
 
 /// Looks at the first of the `unread` messages of a lane. Returns the offsets of those that stay owed, and the offset after the
@@ -80,8 +80,8 @@ fn find_owed(
         Some(end) => reader.offset_from(end).map_err(unreadable)?.min(unread.end),
         None => unread.start,
     };
-    // Only its running consumers know the filters of the base group.
-    if !is_retry && unread.start < own_end && takers.is_empty() {
+    // A message that no known filter matches is passed for good, so the filters of the base group have to be known first.
+    if !is_retry && unread.start < own_end && !takers.are_complete(state) {
         return Ok((Vec::new(), unread.start));
     }
     let filters = wanted_by(state, queue, takers);

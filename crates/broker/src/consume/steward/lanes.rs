@@ -107,6 +107,11 @@ pub(super) async fn forget_passed_rules<C: Connection>(
 ) -> Result<(), Error> {
     let Some(before) = family.next_to_forget() else { return Ok(()) };
     for lane in family.lanes() {
+        // The base group may still subscribe to the topic of such messages, and must not read them there as well.
+        let is_forgotten = family.end_of(lane).is_some_and(|end| end <= before);
+        if is_forgotten && !parts.replica.state().deferred.of_group(lane).is_empty() {
+            return Ok(());
+        }
         for topic in topics_of_lane(parts, &family.base, lane) {
             if !parts.has_passed(lane, &topic.name, before).await? {
                 return Ok(());

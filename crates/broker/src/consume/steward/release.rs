@@ -20,7 +20,7 @@ use crate::produce::send::origin_topic;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{Pair, is_retry_queue_of};
 use crate::replica::Replica;
-use crate::state::{Deferred, DeferredCommand, PopQueue};
+use crate::state::{Deferred, DeferredCommand, PopQueue, State};
 
 /// The running consumers of a consumer group that can get retries.
 #[derive(Clone, Default, PartialEq)]
@@ -41,7 +41,18 @@ impl Takers {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(super) fn group(&self) -> &str {
+        &self.group
+    }
+
+    /// Returns false if there are no consumers, or if the log has a disagreement of which this leader knows only one side yet.
+    pub(super) fn are_complete(&self, state: &State) -> bool {
+        let disagree =
+            state.deployments.get(&self.group).is_some_and(|known| known.disagreeing_since_ms.is_some());
+        !self.is_empty() && (self.parties.len() > 1 || !disagree)
+    }
+
+    fn is_empty(&self) -> bool {
         self.parties.is_empty() && self.pops.is_empty()
     }
 

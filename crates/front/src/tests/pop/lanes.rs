@@ -121,14 +121,18 @@ async fn ended_lane_keeps_what_only_its_own_consumers_subscribed_to_until_the_ba
     producer.call_ok(send("U", "added")).await;
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
     assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["paid"]);
+    stable.commit("T", 4).await;
     f.wait_until(|f| lag(f, "L") == 2).await;
     assert_eq!(stable.pull("%RETRY%G", 1, 1500).await, (vec![], 1));
     assert!(delete(&f, "L").await.unwrap_err().contains("still has consumers"));
     assert!(f.broker.context.broker.check_offset_copy("G", "L").is_err());
+    assert!(f.broker.context.broker.check_offset_copy("G", "renamed").is_err());
     drop((stable, canary));
-    let mut bodies = Puller::push(&f, "G", "promoted", &promoted).await.collect("%RETRY%G", 1, 2).await;
+    let mut promoted = Puller::push(&f, "G", "promoted", &promoted).await;
+    let mut bodies = promoted.collect("%RETRY%G", 1, 2).await;
     bodies.sort();
     assert_eq!(bodies, ["added", "refund"]);
+    assert_eq!(promoted.pull("U", 0, 0).await, (vec!["before".into()], 2));
     f.stop().await;
 }
 

@@ -152,7 +152,9 @@ fn delivery_actions(visit: &Visit, group: &Group, topics: &[&str]) -> Markup {
     let name = || group.summary.name.clone();
     let change = || ChangeGroup { group: name(), ..Default::default() };
     let is_drained = |client: &&Client| group.drains.iter().any(|drain| drain.consumer == client.id);
-    let (drained, others): (Vec<_>, Vec<_>) = group.clients.iter().partition(is_drained);
+    // A form cannot send back an id that has control characters.
+    let clients = group.clients.iter().filter(|client| one_line(&client.id) == client.id);
+    let (drained, others): (Vec<_>, Vec<_>) = clients.partition(is_drained);
     let choice = |field, clients: &[&Client]| {
         select("Consumer", field, clients.iter().map(|client| (&client.id, &client.id)), None)
     };
