@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
-use raftmq_admin::{Admin, Caller, Layout, NodeMember, NodeParts, NodeRecord};
+use raftmq_admin::{Admin, Caller, Layout, MissedUsers, NodeMember, NodeParts, NodeRecord};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind, Service};
 use raftmq_front::BrokerServer;
@@ -39,6 +39,10 @@ impl NodeMember for Member {
 
     fn obstacle(&self) -> Option<&'static str> {
         Member::obstacle(self)
+    }
+
+    fn witnessed_changes(&self) -> Option<MissedUsers> {
+        self.witness().changes()
     }
 }
 

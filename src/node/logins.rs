@@ -10,6 +10,9 @@
 //!    examine a broker group that has lost its majority. The users of a restored group count as last known too, until
 //!    its leader has checked them, and so do those of a group that has missed changes of the cluster's journal. A node that
 //!    knows no users and has no replica of that broker group borrows the users that all other broker groups have in common.
+//!
+//! In a cluster that has grown to several broker groups, the third source also needs a witness after each start of the member:
+//! `crates/operator/service/src/scaling/witnesses.rs`. Without one, the node accepts no login.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +20,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_admin::{MissedUsers, UserLag};
+use raftmq_admin::{MissedUsers, Testimony, UserLag};
 use raftmq_front::UsersByGroup;
 use raftmq_raft::{DesiredRole, GroupStatus};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::node::member::{Member, RunningMember};
+use crate::node::member::{Member, NO_WITNESS_REASON, RunningMember};
 use crate::node::refused_users::RefusedUsers;
 
 /// Outdated users are noticed, and the users of a leader are fetched, at this interval.
@@ -68,7 +71,10 @@ impl MemberLogins<'_> {
             match stand_in.get() {
                 Some(_) => tokio::select! {
                     biased;
-                    () = self.wait_until_table_is_current() => stand_in.end(),
+                    () = self.wait_until_table_is_current() => {
+                        self.member.witness().set(MissedUsers::default());
+                        stand_in.end();
+                    }
                     () = self.refresh() => {}
                 },
                 None if self.may_miss_changes() => stand_in.begin(self.member.users().unwrap_or_default()),
@@ -89,6 +95,44 @@ impl MemberLogins<'_> {
             .is_ok_and(|running| running.server.follows_users() || running.server.is_between_leaders())
     }
 
+    /// Returns false while nobody can tell which changes of users the member has missed before its start.
+    async fn has_witness(&self) -> bool {
+        let witness = self.member.witness();
+        let is_stopped = || !self.member.is_idle() && self.member.running().is_err();
+        let was_stopped = is_stopped();
+        if !was_stopped && witness.changes().is_some() {
+            return true;
+        }
+        let testimony = self.member.hear_witnesses().await;
+        match testimony {
+            // The next start of a stopped member needs a witness again.
+            _ if was_stopped => {
+                witness.forget();
+                return testimony == Testimony::Unneeded || testimony != Testimony::Missing && is_stopped();
+            }
+            Testimony::Unneeded if witness.is_awaited() => witness.forget(),
+            Testimony::Unneeded => {}
+            Testimony::Given(mut missed) => {
+                if !missed.is_empty() {
+                    missed.absorb(self.refused.get().unwrap_or_default());
+                    self.refused.set(Some(missed.clone())).await;
+                }
+                witness.set(missed);
+            }
+            Testimony::Missing => {
+                if self.started.elapsed() >= LEADER_SEARCH_TIME && witness.begin_waiting() {
+                    tracing::warn!(
+                        event = "no-users",
+                        "the member of {} is not ready: {NO_WITNESS_REASON}",
+                        self.member.name()
+                    );
+                }
+                return false;
+            }
+        }
+        true
+    }
+
     fn is_lag_unknown(&self) -> bool {
         *self.last_lag.lock() == UserLag::Unknown
     }
@@ -99,7 +143,12 @@ impl MemberLogins<'_> {
         let lag = self.member.user_lag().await;
         let followed = self.member.running().map_or(0, |running| running.server.state().journal.followed());
         let is_settled = |missed: &MissedUsers| match missed.home == self.member.name() {
-            true => !self.is_borrowing(),
+            true if self.member.is_idle() => !self.is_borrowing(),
+            true => {
+                self.member.running().is_ok_and(|running| running.server.follows_users())
+                    || self.has_heard_leader.load(Ordering::Relaxed)
+                    || !missed.concerns(followed)
+            }
             false => !missed.concerns(followed),
         };
         if lag == UserLag::UpToDate || self.refused.get().as_ref().is_some_and(is_settled) {
@@ -138,7 +187,7 @@ impl MemberLogins<'_> {
             {
                 // Only the applied log tells whether the broker group follows the cluster's journal.
                 group.wait_until_applied(group.status().last_index).await;
-                let is_behind = self.missed_changes().await.is_some();
+                let is_behind = !self.has_witness().await || self.missed_changes().await.is_some();
                 let fetched = self.member.config().stand_in_users.get().unwrap_or_default();
                 if !is_behind
                     && server.follows_users()
@@ -157,6 +206,10 @@ impl MemberLogins<'_> {
     /// Replaces the users that stand in for the member's table, and then waits for the next turn.
     async fn refresh(&self) {
         let config = self.member.config();
+        if !self.has_witness().await {
+            config.stand_in_users.replace(Arc::default());
+            return sleep(REFRESH_INTERVAL).await;
+        }
         // During the lookup, the broker group may catch up, or it may get a leader that is behind.
         let missed_before = self.missed_changes().await;
         let found = self.member.process().user_lookup().look_up(config, &self.member.name_servers()).await;
@@ -181,6 +234,9 @@ impl MemberLogins<'_> {
         if let Some(mut refused) = missed.filter(is_home_away) {
             let compared = found.answered.values().filter(|_| chosen.version() > 0);
             compared.for_each(|users| refused.add_difference(users, &chosen));
+            if self.member.witness().changes().is_some() {
+                self.member.witness().set(refused.clone());
+            }
             self.refused.set(Some(refused).filter(|refused| !refused.is_empty())).await;
         }
         sleep(REFRESH_INTERVAL).await;

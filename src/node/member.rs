@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_admin::{Admin, Layout, MissedUsers, UserLag};
+use raftmq_admin::{Admin, Layout, MissedUsers, Testimony, UserLag};
 use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_front::{
     BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, ProcessContext, vip_address,
@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep};
 use crate::causes::with_causes;
 use crate::config::BrokerArgs;
 use crate::node::member_config::MemberConfig;
+use crate::node::witness::Witness;
 
 /// The pause before restarting a member starts at the minimum and doubles with each consecutive failure, up to the maximum.
 const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -49,6 +50,11 @@ const VOTERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why a member is not ready while its node serves the last clients.
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
+
+/// The reason why a member accepts no login after its start.
+pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because no running node can tell which users were revoked \
+                                 while it was down: start a majority of the first broker group, or restart this node with \
+                                 the setting trust_stored_users";
 
 /// Follows the error of a write for which the member has stopped.
 const WAITING_FOR_SPACE_ADVICE: &str =
@@ -148,6 +154,7 @@ pub(crate) struct Member {
     config: MemberConfig,
     resources: Arc<NodeResources>,
     is_idle: bool,
+    witness: Witness,
     state: Mutex<MemberState>,
     /// The tables from the member's most recent start. The node's name server and admin API use them while the member restarts.
     tables: Mutex<Option<State>>,
@@ -171,6 +178,7 @@ impl Member {
             config,
             resources,
             is_idle: false,
+            witness: Witness::default(),
             state: Mutex::default(),
             tables: Mutex::default(),
             role: watch::Sender::new(role),
@@ -201,6 +209,18 @@ impl Member {
             Some(admin) => admin.users_missed_by_any_group(remembered).await,
             None => MissedUsers::default(),
         }
+    }
+
+    pub(crate) async fn hear_witnesses(&self) -> Testimony {
+        match self.resources.admin.get().and_then(Weak::upgrade) {
+            _ if self.resources.args.security.trust_stored_users => Testimony::Unneeded,
+            Some(admin) => admin.hear_witnesses(self.name()).await,
+            None => Testimony::Missing,
+        }
+    }
+
+    pub(crate) fn witness(&self) -> &Witness {
+        &self.witness
     }
 
     pub(crate) fn node_dir(&self) -> &Path {
@@ -314,6 +334,9 @@ impl Member {
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some(STOPPING_REASON);
+        }
+        if self.witness.is_awaited() {
+            return Some(NO_WITNESS_REASON);
         }
         // Otherwise Raft's own reason comes first.
         let running = self.running().ok().filter(|running| running.group.status().ready)?;

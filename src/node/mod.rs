@@ -30,3 +30,4 @@ mod placement_file;
 pub(crate) mod private_data;
 pub(crate) mod process;
 mod refused_users;
+mod witness;

@@ -36,6 +36,8 @@ pub(crate) struct SecurityArgs {
     pub(crate) initial_acl_file: Option<PathBuf>,
     #[arg(skip)]
     pub(crate) admin_trust_loopback: bool,
+    #[arg(skip)]
+    pub(crate) trust_stored_users: bool,
     /// The directory for the audit log. Default: audit in --dir
     #[arg(long, value_name = "PATH")]
     pub(crate) audit_dir: Option<PathBuf>,
@@ -83,6 +85,7 @@ impl SecurityArgs {
             acl_key_file: None,
             initial_acl_file: None,
             admin_trust_loopback: false,
+            trust_stored_users: false,
             audit_dir: None,
             max_connections: 0,
             max_connections_per_address: 0,

@@ -304,7 +304,8 @@ fn node_without_a_replica_follows_the_users_of_the_cluster() {
     cluster.succeed(2, "cluster add-broker broker-b --replicas 1 --yes");
     wait_until("the first users", || cluster.run(5, "admin --broker broker-b ready").0 == 0);
     (2..=5).for_each(|node| cluster.kill(node));
-    cluster.start(&[5]);
+    cluster.spawn(5, &format!("--join-cluster {} --trust-stored-users", cluster.address(1, PortKind::Admin)));
+    cluster.wait_until_ready(5);
     wait_until("a login", || may_log_in(&cluster, 5, &second));
     assert!(!may_log_in(&cluster, 5, &first));
 }
@@ -385,21 +386,37 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     assert!(overview.contains("broker-b overrides these settings of the cluster: max_topics."), "{overview}");
 }
 
+/// A cluster whose broker group `broker-b` has got the users alice and bob, and has then lost its only node 4.
+struct AbsentGroup {
+    cluster: Cluster,
+    broker_b: SocketAddr,
+    /// The tokens of alice and bob.
+    kept: String,
+    revoked: String,
+}
+
+impl AbsentGroup {
+    fn add(flags: &str) -> Self {
+        let mut cluster = Cluster::with_access_control();
+        cluster.start(&FOUNDERS);
+        let add = |name: &str| {
+            let output = cluster.succeed(1, &format!("user add {name} --role own"));
+            output.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_owned()
+        };
+        let kept = add("alice");
+        let revoked = add("bob");
+        cluster.start(&[4]);
+        cluster.succeed(1, &format!("cluster add-broker broker-b --replicas 1 --yes {flags}"));
+        let broker_b = cluster.client_address(4, 10_921);
+        wait_until("the first users", || broker_code(broker_b, &revoked) == ACCEPTED);
+        cluster.kill(4);
+        Self { cluster, broker_b, kept, revoked }
+    }
+}
+
 #[test]
 fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_majority() {
-    let mut cluster = Cluster::with_access_control();
-    cluster.start(&FOUNDERS);
-    let add = |name: &str| {
-        let output = cluster.succeed(1, &format!("user add {name} --role own"));
-        output.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_owned()
-    };
-    let kept = add("alice");
-    let revoked = add("bob");
-    cluster.start(&[4]);
-    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
-    let broker_b = cluster.client_address(4, 10_921);
-    wait_until("the first users", || broker_code(broker_b, &revoked) == ACCEPTED);
-    cluster.kill(4);
+    let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
     wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
     wait_until("the removal at node 1", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
@@ -426,25 +443,43 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
     }
     // Now no running node but node 4 has ever known of the revocation.
     cluster.kill(1);
-    cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
+    cluster.spawn(4, &format!("--join-cluster {} --trust-stored-users", cluster.address(1, PortKind::Admin)));
     wait_for_logins();
 }
 
 #[test]
+fn returning_broker_group_accepts_no_login_until_a_node_can_tell_it_the_revocations() {
+    let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
+    cluster.kill(3);
+    wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
+    [1, 2].into_iter().for_each(|node| cluster.kill(node));
+    // Node 3 is a member of the first broker group, but has missed the removal too.
+    cluster.spawn(3, &format!("--found {}", cluster.peers(FOUNDERS)));
+    cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
+    for node in [3, 4] {
+        wait_until("the reason", || {
+            assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);
+            fs::read_to_string(cluster.folder.path(&format!("n{node}.log")))
+                .unwrap()
+                .contains("trust_stored_users")
+        });
+        let login = format!("Authorization: Bearer {revoked}\r\n");
+        assert_ne!(
+            http(cluster.address(node, PortKind::Admin), "GET /api/v1/topics", &login, "").status,
+            200
+        );
+    }
+    assert_ne!(broker_code(broker_b, &kept), ACCEPTED);
+    cluster.spawn(1, &format!("--found {}", cluster.peers(FOUNDERS)));
+    wait_until("the logins", || {
+        assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);
+        broker_code(broker_b, &kept) == ACCEPTED
+    });
+}
+
+#[test]
 fn broker_group_that_is_down_while_it_is_added_gets_the_present_users() {
-    let mut cluster = Cluster::with_access_control();
-    cluster.start(&FOUNDERS);
-    let add = |name: &str| {
-        let output = cluster.succeed(1, &format!("user add {name} --role own"));
-        output.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_owned()
-    };
-    let kept = add("alice");
-    let revoked = add("bob");
-    cluster.start(&[4]);
-    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes --detach");
-    let broker_b = cluster.client_address(4, 10_921);
-    wait_until("the first users", || broker_code(broker_b, &revoked) == ACCEPTED);
-    cluster.kill(4);
+    let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("--detach");
     cluster.run(1, "user remove bob --yes");
     wait_until("the removal", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));
     cluster.start(&[4]);
@@ -575,7 +610,19 @@ fn topic_is_resized_and_spread_inside_the_cluster() {
     wait_until("the last step", || {
         cluster.succeed(1, "cluster layout").contains("billing to catch up on broker-b")
     });
+    let subscription = json!({ "topic": "Orders", "subString": "*", "expressionType": "TAG" });
+    let consumer = json!({ "groupName": "caches", "messageModel": "BROADCASTING", "subscriptionDataSet": [subscription] });
+    let heartbeat = json!({ "clientID": "cache-1", "consumerDataSet": [consumer] }).to_string();
+    cluster.succeed(1, "group create caches");
+    let mut connection = TcpStream::connect(cluster.client_address(1, 10_921)).unwrap();
+    connection.write_all(&encode_request(request::HEART_BEAT, &json!({}), heartbeat.as_bytes())).unwrap();
     cluster.succeed(1, "offset reset billing Orders --to last --yes");
+    let wait_for = |text: &str| wait_until(text, || cluster.succeed(1, "cluster layout").contains(text));
+    wait_for("of caches to catch up on broker-b");
+    assert!(cluster.succeed(1, "group forget-stopped caches --yes").contains("broker-b has forgotten 0"));
+    drop(connection);
+    wait_for("of caches to return to broker-b");
+    assert!(cluster.succeed(1, "group forget-stopped caches --yes").contains("broker-b has forgotten 1"));
     cluster.succeed(1, "cluster layout --wait");
     wait_until("three queues", || queues() == [json!([3, 3]), json!([3, 3])]);
 }

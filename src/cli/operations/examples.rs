@@ -82,6 +82,7 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Pause a consumer group", "group change billing --paused true", ""),
     ("Drain one consumer", "group change billing --drain 10.0.0.7@4711", ""),
     ("Give up the messages that a rollback has left", "group discard-deferred billing", ""),
+    ("Stop waiting for broadcasting consumers that have stopped", "group forget-stopped caches", ""),
     (
         "Disable a consumer group",
         "group change billing --enabled false",

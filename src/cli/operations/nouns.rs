@@ -128,6 +128,7 @@ pub(crate) enum GroupVerb {
     Create(CreateGroup),
     Change(ChangeGroup),
     DiscardDeferred(DiscardDeferred),
+    ForgetStopped(ForgetStopped),
     Delete(DeleteGroup),
 }
 
@@ -406,6 +407,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 GroupVerb::Create(new) => new.into(),
                 GroupVerb::Change(change) => change.into(),
                 GroupVerb::DiscardDeferred(old) => old.into(),
+                GroupVerb::ForgetStopped(old) => old.into(),
                 GroupVerb::Delete(old) => old.into(),
             },
         ),

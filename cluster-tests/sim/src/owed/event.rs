@@ -64,6 +64,11 @@ pub(super) enum Event {
         to: Position,
         may_skip: bool,
     },
+    /// A consumer group has got the retries of another one, together with its offsets.
+    RetriesCopied {
+        source: usize,
+        group: usize,
+    },
     TopicDeleted {
         topic: usize,
     },

@@ -140,6 +140,11 @@ impl Model {
             }
             Event::TurnedToPull { group } => self.turn_to_pull(group),
             Event::Moved { group, topic, to, may_skip } => self.reset(now_ms, (group, topic), to, may_skip),
+            Event::RetriesCopied { source, group } => {
+                for Message { debts, .. } in self.messages.values_mut() {
+                    debts[group].may_repeat |= debts[source].may_have_copy(now_ms);
+                }
+            }
             Event::TopicDeleted { topic } => self.delete_topic(now_ms, topic),
             Event::GroupDeleted { group, keeps_offsets } => self.delete_group(now_ms, group, keeps_offsets),
             Event::LeaseEnded { group, message, is_acknowledged } => {

@@ -258,6 +258,7 @@ pub(super) async fn copy_offsets(session: &mut Session, group: usize, via: Via) 
             session.record(Event::Moved { group, topic, to, may_skip: true });
         }
     }
+    session.record(Event::RetriesCopied { source: (group + 1) % GROUPS, group });
     Ok(())
 }
 

@@ -151,6 +151,7 @@ fn every_operation_answers_as_the_description_says() {
     call("PATCH /groups/audit", json!({ "enabled": false }), 200);
     assert!(shop.get("/groups/audit")["findings"][0]["text"].as_str().unwrap().contains("disabled"));
     call("DELETE /groups/audit/deferred-messages?topic=Orders", none(), 200);
+    call("DELETE /groups/audit/stopped-consumers", none(), 200);
     call("DELETE /groups/audit/topics/Orders/offsets", none(), 200);
     assert!(!column(&shop.get("/groups/audit")["queues"], "topic").to_string().contains("Orders"));
     call("DELETE /groups/audit/topics/Orders/offsets", none(), 404);

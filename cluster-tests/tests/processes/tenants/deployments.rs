@@ -101,6 +101,7 @@ fn attempts_on_messages() -> Vec<Attempt> {
     vec![
         delete(&format!("/groups/{B_PULL_GROUP}/deferred-messages?topic={B_TOPIC}")),
         delete(&format!("/groups/{B_PULL_GROUP}/deferred-messages")),
+        delete(&format!("/groups/{B_PULL_GROUP}/stopped-consumers")),
         delete(&format!("/groups/{B_PULL_GROUP}/topics/{B_DROPPED_TOPIC}/offsets")),
     ]
 }

@@ -13,7 +13,7 @@ use crate::consume::owed::{Fate, bound_groups, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
-use crate::state::{Subscriber, SubscriptionGroup};
+use crate::state::{Family, Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
 #[derive(Clone, Copy, Debug)]
@@ -117,16 +117,12 @@ impl<C: Connection> Broker<C> {
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
         let is_lane =
             self.replica.state().groups.get(destination).is_some_and(|group| group.lane().is_some());
-        let has_lanes =
-            self.replica.state().lanes.family_of(source).is_some_and(|family| family.base == source);
+        let family = self.replica.state().lanes.family_of(source).filter(|family| family.base == source);
         let reason = match (parent_of(source), parent_of(destination)) {
             _ if is_lane => format!(
                 "{destination} is a lane, whose messages {source} has not consumed: a lane starts at the right offsets by itself"
             ),
-            _ if has_lanes => format!(
-                "{source} has lanes, whose unconsumed messages {destination} would skip: first end the lanes and let \
-                 {source} take over their messages, or reset {destination} to a time instead"
-            ),
+            _ if let Some(family) = family => lanes_in_the_way(&family, destination),
             (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
                 "{source} consumes the lite topics of {parent}: first create or change {destination} with the \
                  attribute lite.bind.topic={parent}"
@@ -146,7 +142,7 @@ impl<C: Connection> Broker<C> {
     pub async fn copy_offsets(
         &self,
         copy: OffsetCopy<'_>,
-        is_selected: impl Fn(&str) -> bool,
+        is_selected: impl Fn(&str) -> bool + Clone + Send + Sync + 'static,
     ) -> Result<(), Error> {
         let OffsetCopy { source, destination } = copy;
         match self.replica.state().groups.get(destination).filter(|group| group.lite().is_some()) {
@@ -179,5 +175,21 @@ impl<C: Connection> Broker<C> {
     /// A message cannot be read.
     pub fn count_sent_back(&self, pair: Pair<'_>) -> Result<u64, Error> {
         self.retries.count_sent_back(pair)
+    }
+}
+
+/// Says why the offsets of a base group cannot be copied now, and what has to happen first.
+fn lanes_in_the_way(family: &Family, destination: &str) -> String {
+    let base = &family.base;
+    match family.lanes().find(|lane| family.end_of(lane).is_none()) {
+        Some(lane) => format!(
+            "{base} has the lane {lane}, whose unconsumed messages {destination} would skip: first run `raftmq group change \
+             {lane} --end-lane`"
+        ),
+        None => format!(
+            "{base} has not taken over all messages of its ended lane {lane} yet, so {destination} would skip them: let the \
+             consumers of {base} catch up, or look at `raftmq group show {lane}`",
+            lane = family.lanes().next().unwrap_or_default()
+        ),
     }
 }

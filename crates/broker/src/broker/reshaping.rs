@@ -10,12 +10,15 @@ use raftmq_store::StoreError;
 
 use super::Broker;
 use crate::clients::{Client, Connection, ConsumeType};
+use crate::consume::broadcasters::Roster;
 use crate::consume::owed::{Backlog, LiteLag, is_bound};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::perm;
 use crate::queue::reader::QueueReader;
-use crate::state::{Barrier, BarrierCommand, Barriers, Era, Reshaping, Stage, Topic};
+use crate::state::{
+    Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, Era, Reshaping, Stage, Topic,
+};
 
 /// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,
 /// all sends from before that change are in the log.
@@ -44,8 +47,8 @@ impl<C: Connection> Broker<C> {
         groups
     }
 
-    /// Returns the connected broadcasting consumers that may read those queues of these topics which take no more sends.
-    pub fn broadcast_readers(&self, topics: &[Arc<Topic>]) -> Vec<BroadcastReader<C>> {
+    /// Returns the topic, the id and the end of each queue that has messages and takes no more sends.
+    fn closed_queues<'a>(&self, topics: &'a [Arc<Topic>]) -> Vec<(&'a str, u32, u64)> {
         let mut ends = Vec::new();
         for topic in topics {
             for queue_id in topic.sent_queues()..topic.read_queues {
@@ -53,6 +56,34 @@ impl<C: Connection> Broker<C> {
                 ends.extend((first < end).then_some((topic.name.as_str(), queue_id, end)));
             }
         }
+        ends
+    }
+
+    /// Returns the running and the stopped broadcasting consumers that may need those queues of these topics which take no
+    /// more sends.
+    pub fn known_broadcasters(&self, topics: &[Arc<Topic>]) -> Vec<Arc<Broadcaster>> {
+        let closed = BTreeSet::from_iter(self.closed_queues(topics).into_iter().map(|(topic, ..)| topic));
+        let state = self.replica.state();
+        let mut known = if closed.is_empty() { Vec::new() } else { state.broadcasters.all() };
+        known.retain(|known| {
+            let BroadcasterKey { group, topic, .. } = known.key();
+            state.groups.has(group) && topic.is_none_or(|topic| closed.contains(topic))
+        });
+        known
+    }
+
+    /// Forgets the broadcasting consumers of a consumer group that do not run, and returns their number.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the change is not stored.
+    pub async fn forget_stopped_broadcasters(&self, group: &str) -> Result<usize, Error> {
+        let roster = Roster { replica: &self.replica, clients: &self.clients };
+        roster.forget_stopped(&Leadership::current(&self.replica)?, group).await
+    }
+
+    /// Returns the connected broadcasting consumers that may read those queues of these topics which take no more sends.
+    pub fn broadcast_readers(&self, topics: &[Arc<Topic>]) -> Vec<BroadcastReader<C>> {
+        let ends = self.closed_queues(topics);
         let mut readers = Vec::new();
         for group in self.clients.consumer_groups() {
             let subscribed = BTreeSet::from_iter(self.clients.subscribed_topics(&group));

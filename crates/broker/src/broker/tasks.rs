@@ -84,6 +84,7 @@ impl<C: Connection> Broker<C> {
             queues: &self.queues,
             retries: &self.retries,
             pops: &self.pop_service,
+            gate: &self.gate,
             traffic: &self.traffic,
             memory_bytes: self.memory_bytes,
         });

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::data::{Client, Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
+use super::data::{
+    Client, Connection, ConsumeSettings, ConsumeType, ConsumerData, MessageModel, Subscription,
+};
 use super::members::{Member, Members, accepting_broker};
 use super::registry::ClientRegistry;
 use super::subscriptions::Subscriptions;
@@ -69,6 +71,14 @@ impl<C: Connection> ClientRegistry<C> {
         let tables = self.tables.lock();
         let disagreeing = tables.consumers.iter().filter(|(_, group)| group.running.len() > 1);
         disagreeing.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the consumer groups whose consumers broadcast, each with the kind of these consumers.
+    pub(crate) fn broadcasting_groups(&self) -> Vec<(String, ConsumeType)> {
+        let tables = self.tables.lock();
+        let groups = tables.consumers.iter().map(|(name, group)| (name, group.consume_settings));
+        let broadcasting = groups.filter(|(_, settings)| settings.model == MessageModel::Broadcasting);
+        broadcasting.map(|(name, settings)| (name.clone(), settings.kind)).collect()
     }
 
     /// Returns the client id of each member of a consumer group.

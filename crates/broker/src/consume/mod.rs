@@ -12,10 +12,12 @@
 //! | [`locks`] | queue locks of orderly consumers |
 //! | [`owed`] | the backlog and the retries of each consumer group |
 //! | [`retry_queues`] | the owners of retry queues |
+//! | `broadcasters` | the record of broadcasting consumers, which outlasts their connections |
 //! | `start_marks` | the consumers that have begun a queue after its deletion |
 //! | `readers` | the topics that consumer groups pull and pop |
 //! | [`pullers`] | the connection that has last pulled each queue |
 
+pub(crate) mod broadcasters;
 pub mod deploy;
 pub mod filter;
 pub mod filter_cache;

@@ -7,11 +7,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use raftmq_raft::Purpose;
+use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
 use crate::consume::lite::ChildPosition;
-use crate::consume::offsets::{PendingOffsets, split_into_batches};
+use crate::consume::offsets::{PendingOffsets, split_resets};
 use crate::consume::owed::{Retries, topics_of};
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
@@ -82,19 +82,23 @@ impl OffsetResetter {
         is_force: bool,
     ) -> Result<Vec<(u32, u64)>, Error> {
         let offsets = self.reset_one_group(group, topic, queue_id, target, is_force).await?;
-        // What an ended lane has not handed back yet is part of the backlog of its base group.
         if is_force && queue_id.is_none() && self.skips_retries(topic, target) {
-            let state = self.replica.state();
-            let is_owing = |other: &SubscriptionGroup| {
-                other.lane().is_some_and(|lane| lane.has_ended && lane.base == group)
-                    && (state.lanes.family_of(&other.name).is_some()
-                        || !topics_of(&self.replica, &other.name).is_empty())
-            };
-            for lane in state.groups.all().iter().filter(|other| is_owing(other)) {
-                Box::pin(self.reset_one_group(&lane.name, topic, None, target, true)).await?;
+            for lane in self.owing_lanes(group) {
+                Box::pin(self.reset_one_group(&lane, topic, None, target, true)).await?;
             }
         }
         Ok(offsets)
+    }
+
+    /// Returns the ended lanes of a base group that may still hand messages back. These messages are part of its backlog.
+    pub fn owing_lanes(&self, base: &str) -> Vec<String> {
+        let state = self.replica.state();
+        let is_owing = |other: &&Arc<SubscriptionGroup>| {
+            other.lane().is_some_and(|lane| lane.has_ended && lane.base == base)
+                && (state.lanes.family_of(&other.name).is_some()
+                    || !topics_of(&self.replica, &other.name).is_empty())
+        };
+        state.groups.all().iter().filter(is_owing).map(|lane| lane.name.clone()).collect()
     }
 
     async fn reset_one_group(
@@ -197,34 +201,45 @@ impl OffsetResetter {
         }
     }
 
-    /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts.
+    /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. The destination also gets the
+    /// deferred messages and the retries, because the offsets are beyond these unconsumed messages.
     pub(crate) async fn copy_offsets(
         &self,
         source: &str,
         destination: &str,
-        is_selected: impl Fn(&str) -> bool,
+        is_selected: impl Fn(&str) -> bool + Clone + Send + Sync + 'static,
     ) -> Result<(), Error> {
-        let leadership = Leadership::current(&self.replica)?;
+        let mut leadership = Leadership::current(&self.replica)?;
         // Writes the source group's pending offset commits to the log first, so that the replicated table contains them.
         self.offsets.flush(&self.replica).await;
-        let commits = self.replica.state().offsets.of_group(source).into_iter();
-        let selected = commits.filter(|commit| !is_retry_queue(&commit.topic) && is_selected(&commit.topic));
+        let state = self.replica.state();
+        let is_copied = |topic: &str| !is_retry_queue(topic) && is_selected(topic);
+        // The offsets are read first, so a message that becomes a retry meanwhile is copied in at least one of its places.
+        let lock = leadership.lock_copies().await;
+        let commits = state.offsets.of_group(source).into_iter().filter(|commit| is_copied(&commit.topic));
         let resets: Vec<_> =
-            selected.map(|commit| OffsetCommit { group: destination.to_owned(), ..commit }).collect();
+            commits.map(|commit| OffsetCommit { group: destination.to_owned(), ..commit }).collect();
+        self.replica.wait_until_visible().await;
+        let mut deferred = state.deferred.of_group(source);
+        deferred.retain(|(queue, _)| is_copied(&queue.topic));
+        let mut holders = self.owing_lanes(source);
+        holders.push(source.to_owned());
+        holders.retain(|_| source != destination);
+        let retries: Vec<_> =
+            holders.iter().flat_map(|group| self.retries.owed_retries(&lock, group)).collect();
+        drop(lock);
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
         self.reset_offsets(&leadership, destination, resets).await?;
-        // The offsets are beyond the deferred messages, which the destination has not consumed either.
-        for (queue, deferred) in self.replica.state().deferred.of_group(source) {
+        for (queue, deferred) in deferred {
             let offsets: Vec<_> = deferred.within(0..u64::MAX).collect();
-            let is_copied = !is_retry_queue(&queue.topic) && is_selected(&queue.topic);
-            for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX).filter(|_| is_copied) {
+            for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX) {
                 let queue = PopQueue::new(destination, &queue.topic, queue.queue_id);
                 let command = DeferredCommand::Add { queue, offsets: offsets.to_vec() };
                 leadership.write(Entry::command::<Deferred>(Purpose::Ordinary, &command)?).in_time().await?;
             }
         }
-        Ok(())
+        Box::pin(self.retries.bequeath(&mut leadership, retries, destination, is_selected)).await
     }
 
     /// Deletes the offsets that a group has in one topic, together with its retries and deferred messages of that topic.
@@ -264,22 +279,15 @@ impl OffsetResetter {
         group: &str,
         resets: Vec<OffsetCommit>,
     ) -> Result<(), Error> {
-        for batch in split_into_batches(resets.into_iter()) {
-            let obsolete: Vec<_> = batch.iter().filter_map(|reset| self.obsolete_deferrals(reset)).collect();
-            let reset =
-                Entry::command::<Offsets>(Purpose::FreeingSpace, &OffsetCommand::Reset(batch.clone()))?;
-            leadership.write(reset).in_time().await?;
+        for batch in split_resets(resets.into_iter()) {
+            let mut change = Change::new::<Offsets>(&OffsetCommand::Reset(batch.clone()))?;
             if self.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {
-                let floors =
-                    Entry::command::<ResetFloors>(Purpose::FreeingSpace, &FloorCommand::Set(batch.clone()))?;
-                leadership.write(floors).in_time().await?;
+                change = change.with_command::<ResetFloors>(&FloorCommand::Set(batch.clone()))?;
             }
-            for command in &obsolete {
-                leadership
-                    .write(Entry::command::<Deferred>(Purpose::FreeingSpace, command)?)
-                    .in_time()
-                    .await?;
+            for command in batch.iter().filter_map(|reset| self.obsolete_deferrals(reset)) {
+                change = change.with_command::<Deferred>(&command)?;
             }
+            leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
             self.offsets.discard(&batch);
             batch.iter().for_each(|reset| self.offsets.readers.record_reset(group, &reset.topic));
             self.retries.forget_void_leases(leadership, group).await?;

@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::kind::QueueKind;
 use super::reader::QueueReader;
 use crate::replica::Replica;
-use crate::state::OffsetHolder;
+use crate::state::{BroadcasterKey, OffsetHolder};
 
 /// The place of a consumer group in one queue.
 pub(crate) struct GroupPlace<'a> {
@@ -45,7 +45,8 @@ impl GroupPlace<'_> {
     }
 
     /// Like [`Self::restart_of_pull`], for a broadcasting consumer. Its offset in the deleted queue is unknown, so the
-    /// consumer has to begin the new queue at its start, or at an offset that this member has told it.
+    /// consumer has to begin the new queue at its start. Only a consumer that has never read the deleted queue may instead begin
+    /// at an offset that this member has told it.
     pub(crate) fn restart_of_broadcaster(
         &self,
         connection: u64,
@@ -57,7 +58,9 @@ impl GroupPlace<'_> {
             OffsetHolder { group: self.group, client_id, topic: self.topic, queue_id: self.queue_id };
         let start = recent.awaits(broadcaster).then(|| self.stored().start)?;
         let asker = recent.asker(connection, self.topic, self.queue_id)?;
-        if offset > start && !recent.queries.was_told(asker, offset) {
+        let key = BroadcasterKey { group: self.group, topic: Some(self.topic), client_id };
+        let has_old_offset = self.replica.state().broadcasters.has_read_before(key, asker.generation);
+        if offset > start && (has_old_offset || !recent.queries.was_told(asker, offset)) {
             return Some(start);
         }
         recent.mark(broadcaster);

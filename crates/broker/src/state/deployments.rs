@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
 use super::named::{Named, NamedTable};
 
-/// What the leader has found out about the consumers of one consumer group.
+/// The leader's knowledge of the consumers of one consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployment {
     pub group: String,

@@ -370,7 +370,21 @@ fn changes() -> Vec<(&'static str, Change)> {
             "offsets of a topic forgotten",
             change::<Offsets>(OffsetCommand::ForgetTopic { group: "h".into(), topic: "t".into() }),
         ),
+        (
+            "broadcaster added",
+            change::<Broadcasters>(NamedCommand::Add { value: sample_broadcaster(), max: 9 }),
+        ),
+        (
+            "broadcaster deleted",
+            change::<Broadcasters>(NamedCommand::Delete { name: sample_broadcaster().name }),
+        ),
+        ("broadcaster put", change::<Broadcasters>(NamedCommand::Put(sample_broadcaster()))),
     ]
+}
+
+fn sample_broadcaster() -> Broadcaster {
+    let name = BroadcasterKey { group: "g", topic: Some("t"), client_id: "c" }.name();
+    Broadcaster { name, since: 1, stopped_ms: Some(2) }
 }
 
 fn sample_reshaping() -> Reshaping {
@@ -507,7 +521,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        24,
+        25,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

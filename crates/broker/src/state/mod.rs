@@ -34,6 +34,7 @@
 //! | [`ResetFloors`] | 28 | the offsets to which consumer groups were reset last |
 //! | [`Deployments`] | 29 | the consumer groups whose consumers disagree or are drained |
 //! | [`Lanes`] | 31 | the rules of lanes, with the positions from which they apply |
+//! | [`Broadcasters`] | 32 | the broadcasting consumers that run or have run, with their topics |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -45,6 +46,7 @@
 mod applied_reset;
 mod archived;
 mod barriers;
+mod broadcasters;
 mod by_queue;
 mod carried;
 mod child_offsets;
@@ -103,6 +105,7 @@ pub use archived::Archived;
 pub(crate) use archived::{ARCHIVE_FEATURE_LEVEL, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
 pub(crate) use barriers::NEVER;
 pub use barriers::{Barrier, BarrierCommand, Barriers, Era, Reshaping, Stage};
+pub use broadcasters::{Broadcaster, BroadcasterKey, Broadcasters};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
 pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
@@ -196,6 +199,7 @@ pub struct State {
     pub reset_floors: Arc<ResetFloors>,
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
+    pub broadcasters: Arc<Broadcasters>,
 }
 
 impl Default for State {
@@ -220,6 +224,7 @@ impl Default for State {
             reset_floors: Arc::default(),
             deployments: Arc::default(),
             lanes: Arc::default(),
+            broadcasters: Arc::default(),
             archived,
             recalls,
             carried,
@@ -287,6 +292,7 @@ impl State {
             .with(self.reset_floors.clone())
             .with(self.deployments.clone())
             .with(self.lanes.clone())
+            .with(self.broadcasters.clone())
     }
 }
 

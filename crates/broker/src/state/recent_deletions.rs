@@ -95,7 +95,7 @@ pub struct Deletion {
     /// This is 0 unless a light queue had the name.
     pub(super) segment_start: u64,
     pub(super) offsets: OffsetsByGroup,
-    /// Each deletion of the name has a higher number than the one before it.
+    /// Each deletion of the name has a higher number than the one before it: the end of the log at its time, or else a count.
     pub(super) generation: u64,
     /// The holders of offsets that have begun the present queues; `None` if they are not watched.
     pub(super) begun: Option<BTreeSet<StartMark>>,

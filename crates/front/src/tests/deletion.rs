@@ -276,6 +276,9 @@ async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
     let mut client = f.client().await;
     client.call_ok(put_group_with_reader("G", 0)).await;
     client.call_ok(create_topic_request()).await;
+    let known = broadcaster(&f, "known").await;
+    f.wait_until(|f| f.state.broadcasters.count() == 1).await;
+    drop(known);
     client.call_ok(delete_topic_request()).await;
     client.call_ok(create_topic_request()).await;
     for _ in 0..3 {
@@ -303,6 +306,10 @@ async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
     assert_eq!(max_offset(&mut watching).await, 3);
     assert_eq!(moved_to(&watching.call(from_offset_2()).await), 0);
     assert_eq!(pull_from_start(&mut watching).await.len(), 3);
+    // The old offset of this consumer happens to be the end of the new queue.
+    let mut known = broadcaster(&f, "known").await;
+    assert_eq!(max_offset(&mut known).await, 3);
+    assert_eq!(moved_to(&known.call(pull("T", 3, 0, "*")).await), 0);
     f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
 
     let f = f.restart().await;

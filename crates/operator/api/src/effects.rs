@@ -169,6 +169,11 @@ impl Request {
                  topic which it has not consumed.",
                 old.group, old.topic
             ),
+            Self::ForgetStopped(old) => format!(
+                "Forget the stopped broadcasting consumers of the consumer group {}. The cluster then removes queues and broker \
+                 groups without waiting for them.",
+                old.group
+            ),
             Self::DiscardDeferred(old) => format!(
                 "Discard the deferred messages of the consumer group {}{}. It never gets them.",
                 old.group,
@@ -266,6 +271,9 @@ impl Request {
             }
             Self::DeleteOffsets(old) => {
                 format!("The offsets of {} in {} are deleted on {brokers}.", old.group, old.topic)
+            }
+            Self::ForgetStopped(old) => {
+                format!("The stopped broadcasting consumers of {} are forgotten on {brokers}.", old.group)
             }
             Self::DiscardDeferred(old) => {
                 format!("The deferred messages of {} are discarded on {brokers}.", old.group)

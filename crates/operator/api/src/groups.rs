@@ -200,6 +200,13 @@ pub struct DiscardDeferred {
     pub topic: Option<String>,
 }
 
+/// Give up the broadcasting consumers of a consumer group that have stopped, so that removing queues does not wait for them
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
+#[serde(deny_unknown_fields)]
+pub struct ForgetStopped {
+    pub group: String,
+}
+
 /// A consumer group on all its brokers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct GroupSummary {

@@ -155,6 +155,7 @@ operations! {
     CopyOffsets: POST "/groups/{group}/offsets/copy", UPDATE_GROUP => Done;
     DeleteOffsets: DELETE "/groups/{group}/topics/{topic}/offsets", UPDATE_GROUP => Done;
     DiscardDeferred: DELETE "/groups/{group}/deferred-messages", UPDATE_GROUP => Done;
+    ForgetStopped: DELETE "/groups/{group}/stopped-consumers", UPDATE_GROUP => Done;
     SetRequestMode: PUT "/groups/{group}/modes/{topic}", UPDATE_GROUP => Done;
     ListInFlight: GET "/groups/{group}/in-flight", VIEW => Page<InFlightMessage>;
     EndLease: POST "/groups/{group}/in-flight/{topic}/{broker}/{queue}/{offset}", OPERATE => Done;

@@ -61,6 +61,14 @@ pub fn parse_duration(text: &str) -> Result<u64, Problem> {
     parse_ms(text).ok_or_else(|| invalid(text, "a number with the unit ms, s, m, h or d, such as 30s"))
 }
 
+/// Like [`parse_duration`], for a value that 0 switches off. That function needs a unit, because `0` can also be an offset.
+///
+/// # Errors
+/// The text has another form.
+pub fn parse_duration_or_zero(text: &str) -> Result<u64, Problem> {
+    if text == "0" { Ok(0) } else { parse_duration(text) }
+}
+
 /// Converts an age or a time without a zone to RFC 3339. Returns `None` for any other text.
 pub fn make_absolute(text: &str, now_ms: i64, local_to_utc_ms: impl Fn(i64) -> i64) -> Option<String> {
     if let Ok(age) = parse_duration(text) {

@@ -1,7 +1,7 @@
 //! Reads the attributes that an operation sets on a topic or group.
 
 use raftmq_api::text::quoted;
-use raftmq_api::time::parse_duration;
+use raftmq_api::time::parse_duration_or_zero;
 use raftmq_api::{ChangeGroup, CreateGroup, Problem, ProblemKind};
 use raftmq_broker::metadata::{AttributeChanges, GroupChange};
 use raftmq_broker::state::delivery_attributes::{
@@ -27,8 +27,7 @@ pub(crate) fn group_creation(new: &CreateGroup) -> Result<GroupChange, Problem> 
 pub(crate) fn group_change(request: &ChangeGroup) -> Result<GroupChange, Problem> {
     let mut attributes = attribute_changes(&request.attributes)?;
     let mut cleared = Vec::new();
-    let parse_idle_time = |text: &str| if text == "0" { Ok(0) } else { parse_duration(text) };
-    let idle_ms = request.lane_idle_time.as_deref().map(parse_idle_time).transpose()?;
+    let idle_ms = request.lane_idle_time.as_deref().map(parse_duration_or_zero).transpose()?;
     if idle_ms.is_some_and(|ms| (1..1000).contains(&ms)) {
         return Err(
             ProblemKind::Invalid.with("the idle time of a lane has to be at least 1s, or 0 for never")

@@ -67,6 +67,11 @@ pub(crate) enum Call {
         after: u64,
         needs_leader: bool,
     },
+    /// Like [`Self::UserChanges`], for a member of any broker group. A member that is no witness refuses.
+    Testimony {
+        after: u64,
+        needs_leader: bool,
+    },
     /// Asks the leader of the home for the broker groups that have missed changes of its journal.
     Behind,
     /// Asks a leader what the consumer groups with a rate limit ask of it.
@@ -152,7 +157,9 @@ impl Call {
     pub(crate) fn needs_leader(&self) -> bool {
         match self {
             Self::Operation(request) => matches!(**request, Request::PreviewSetting(_)),
-            Self::Layout { needs_leader, .. } | Self::UserChanges { needs_leader, .. } => *needs_leader,
+            Self::Layout { needs_leader, .. }
+            | Self::UserChanges { needs_leader, .. }
+            | Self::Testimony { needs_leader, .. } => *needs_leader,
             Self::Membership
             | Self::Remains
             | Self::Followed
@@ -318,6 +325,11 @@ pub(crate) struct LayoutAnswer {
 pub(crate) enum Laggard {
     Group(String),
     Broadcaster {
+        group: String,
+        client_id: String,
+    },
+    /// This broadcasting consumer has read a topic earlier, and does not read it now.
+    StoppedBroadcaster {
         group: String,
         client_id: String,
     },

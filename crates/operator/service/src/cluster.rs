@@ -27,12 +27,12 @@ use crate::history::SAMPLE_INTERVAL;
 use crate::layout::Intention;
 use crate::member::{Members, direction_of, traced_event};
 use crate::merge::{Listed, Merge, combined, merge_pages, message_key};
-use crate::missed_users::{MissedUsers, UserLag};
+use crate::missed_users::{MissedUsers, Testimony, UserLag};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
 use crate::rate_limits::share_rate_limits;
-use crate::scaling::{Follower, Home, control, journal, lift_barriers};
+use crate::scaling::{Follower, Home, control, hear_witnesses, journal, lift_barriers};
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
@@ -83,6 +83,11 @@ impl Admin {
     /// Finds out whether one of this node's broker groups has missed a change of users.
     pub async fn user_lag(&self, broker: &str) -> UserLag {
         Box::pin(journal::user_lag(&self.brokers, broker)).await
+    }
+
+    /// Finds out which changes of users this node's member of a broker group has missed before its start.
+    pub async fn hear_witnesses(&self, broker: &str) -> Testimony {
+        Box::pin(hear_witnesses(&self.brokers, broker)).await
     }
 
     /// Returns the changes of users that any of the answering broker groups has missed.

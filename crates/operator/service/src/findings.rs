@@ -305,8 +305,8 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             "Enable it in the consumer group's settings.",
         ));
     } else if is_ended_lane(group) {
-        let remedy = "Start consumers of the base group that subscribe to these messages, or give the messages up with `raftmq \
-                      group discard-deferred`.";
+        let remedy = "The base group gets a message as soon as it has running consumers and all their filters match that message. \
+                      To give the messages up instead, run `raftmq group discard-deferred`.";
         let text = "The lane has ended, and its base group has not taken over all its messages yet.";
         found.extend(
             (group.lag > 0)

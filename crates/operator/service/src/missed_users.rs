@@ -16,6 +16,16 @@ pub enum UserLag {
     Unknown,
 }
 
+/// The answer to the question which changes of users a member has missed before its start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Testimony {
+    /// The cluster has no broker group that could serve while the home is down.
+    Unneeded,
+    Given(MissedUsers),
+    /// No member that answers has been in touch with the home's journal since its own start.
+    Missing,
+}
+
 /// The users that have changed after some revision of the journal, as far as that is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct MissedUsers {

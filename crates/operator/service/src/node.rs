@@ -10,6 +10,7 @@ use raftmq_world::World;
 use tokio::sync::watch;
 
 use crate::layout::{Layout, NodeRecord};
+use crate::missed_users::MissedUsers;
 
 pub struct NodeParts {
     /// Its network signs requests as a node.
@@ -77,6 +78,9 @@ pub trait NodeMember: Send + Sync {
 
     /// Returns a reason outside Raft why the member is not ready.
     fn obstacle(&self) -> Option<&'static str>;
+
+    /// Returns the changes of users that the member is known to lack; `None` if it has found no witness since its start.
+    fn witnessed_changes(&self) -> Option<MissedUsers>;
 }
 
 /// Knows the keys, defaults and meanings of settings.

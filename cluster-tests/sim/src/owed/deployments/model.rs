@@ -49,7 +49,7 @@ impl LaneRule {
     }
 }
 
-/// What a running consumer subscribes to.
+/// The subscriptions of a running consumer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Version {
     pub(super) filter: Filter,

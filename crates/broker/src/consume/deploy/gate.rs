@@ -13,7 +13,7 @@ use crate::consume::filter_cache::FilterCache;
 use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::is_retry_queue_of;
 use crate::replica::Replica;
-use crate::state::{DEPLOYMENT_FEATURE_LEVEL, SubscriptionGroup, is_child};
+use crate::state::{ContestedFilter, DEPLOYMENT_FEATURE_LEVEL, Departure, SubscriptionGroup, is_child};
 
 /// One reader in one queue.
 #[derive(Clone, Copy)]
@@ -137,20 +137,26 @@ impl Gate {
         Sieve { rivals: Vec::new(), retries: self.is_upgraded().then(|| (filter, self.deferral(group))) }
     }
 
+    /// Returns the filters that the log has for a consumer group in a topic, each with the departure of its last consumer.
+    pub(crate) fn recorded_filters(&self, group: &str, topic: &str) -> Vec<(Filter, Option<Departure>)> {
+        let deployment = self.replica.state().deployments.get(group);
+        let recorded = deployment.iter().flat_map(|deployment| &deployment.filters);
+        let parse = |known: &ContestedFilter| {
+            Some((self.filters.parse(&known.expression, Some(&known.expression_type)).ok()?, known.departure))
+        };
+        recorded.filter(|known| known.topic == topic).filter_map(parse).collect()
+    }
+
     /// `may_retry` is true if the reader's messages may arrive later as retries.
     fn rivals(&self, reading: Reading<'_>, parties: &[Arc<Subscriptions>], may_retry: bool) -> Vec<Rival> {
         let Reading { group, topic, queue_id, filter: own } = reading;
         let state = self.replica.state();
         let running = parties.iter().filter_map(|party| party.filter(topic)).filter(|filter| *filter != own);
         let mut filters: Vec<_> = running.map(|filter| (filter.clone(), None)).collect();
-        let deployment = state.deployments.get(&group.name);
-        for known in
-            deployment.iter().flat_map(|deployment| &deployment.filters).filter(|known| known.topic == topic)
-        {
-            let filter = self.filters.parse(&known.expression, Some(&known.expression_type)).ok();
-            let filter =
-                filter.filter(|filter| filter != own && filters.iter().all(|(other, _)| other != filter));
-            filters.extend(filter.map(|filter| (filter, known.departure)));
+        for (filter, departure) in self.recorded_filters(&group.name, topic) {
+            if filter != *own && filters.iter().all(|(other, _)| *other != filter) {
+                filters.push((filter, departure));
+            }
         }
         let is_child =
             || matches!(QueueKind::of(state, topic, queue_id), QueueKind::LiteTopic | QueueKind::LightQueue);

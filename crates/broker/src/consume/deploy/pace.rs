@@ -24,7 +24,7 @@ const DEMAND_TIME: Duration = Duration::from_secs(1);
 /// A consumer group that has not read for this long is forgotten.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 
-/// What a consumer group asks of one broker group.
+/// The demand of a consumer group at one broker group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct Demand {
     /// The part of its limit that the consumer group has just used.

@@ -7,6 +7,8 @@
 //! | `children`, `light` | the same for lite topics, and for light queues |
 //! | `fate` | the state of one message for one group |
 //! | `retries` | opens retry queues, and copies messages between them |
+//! | `redelivery` | copies messages into the retry queue of any consumer group |
+//! | `inheritance` | gives one consumer group the retries of another |
 //! | `routing` | the leader's task that moves retries to where their group reads |
 //! | `adoption` | finds the owners of retries that have no offset |
 //! | `ending` | ends retries with a skipped backlog, their group or their topic |
@@ -16,7 +18,9 @@ mod backlog;
 mod children;
 mod ending;
 mod fate;
+mod inheritance;
 mod light;
+mod redelivery;
 mod retries;
 mod routing;
 
@@ -26,4 +30,5 @@ pub use children::{ChildBacklog, LiteLag, bound_groups, child_backlogs, is_bound
 pub use fate::{Fate, fate_of, is_copy_for, lease_of, lite_place, topic_of_child_copies, topics_of_copies};
 pub(crate) use light::{for_each_light_backlog, light_lags};
 pub use light::{light_backlog, light_backlogs, light_readers};
+pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, origin_of};
 pub use retries::Retries;

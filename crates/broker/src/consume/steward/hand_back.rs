@@ -11,17 +11,17 @@ use raftmq_raft::{Change, Purpose};
 use raftmq_store::StoreError;
 
 use super::parts::StewardParts;
-use super::redelivery::MESSAGES_PER_ENTRY_MAX;
 use super::release::Takers;
 use crate::clients::Connection;
+use crate::consume::deploy::Gate;
 use crate::consume::filter::Filter;
-use crate::consume::owed::{Retries, topics_of};
+use crate::consume::owed::{MESSAGES_PER_ENTRY_MAX, Retries, topics_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 use crate::state::{
-    Deferred, DeferredCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, State,
+    Deferred, DeferredCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
 };
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
@@ -53,13 +53,10 @@ pub(super) async fn hand_back<C: Connection>(
 
 /// Returns the filters of which a lane's message has to match one to stay owed: the running and the recorded ones of the base
 /// group, and the last ones of the lane. It is empty if nobody knows what the consumers want.
-fn wanted_by(state: &State, queue: &PopQueue, takers: &Takers) -> Vec<Filter> {
-    let deployments = [state.deployments.get(&queue.group), state.deployments.get(takers.group())];
-    let recorded = deployments.iter().flatten().flat_map(|known| &known.filters);
-    let of_topic = recorded.filter(|known| known.topic == queue.topic);
-    let parsed =
-        of_topic.filter_map(|known| Filter::parse(&known.expression, Some(&known.expression_type)).ok());
-    parsed.chain(takers.filters_of(&queue.topic).cloned()).collect()
+fn wanted_by(gate: &Gate, queue: &PopQueue, takers: &Takers) -> Vec<Filter> {
+    let recorded = [&queue.group, takers.group()].map(|group| gate.recorded_filters(group, &queue.topic));
+    let recorded = recorded.into_iter().flatten().map(|(filter, _)| filter);
+    recorded.chain(takers.filters_of(&queue.topic).cloned()).collect()
 }
 
 /// Looks at the first of the `unread` messages of a lane. Returns the offsets of those that stay owed, and the offset after the
@@ -69,6 +66,7 @@ fn find_owed(
     queue: &PopQueue,
     unread: Range<u64>,
     takers: &Takers,
+    gate: &Gate,
 ) -> Result<(Vec<u64>, u64), Error> {
     let state = retries.replica.state();
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
@@ -84,7 +82,7 @@ fn find_owed(
     if !is_retry && unread.start < own_end && !takers.are_complete(state) {
         return Ok((Vec::new(), unread.start));
     }
-    let filters = wanted_by(state, queue, takers);
+    let filters = wanted_by(gate, queue, takers);
     let is_owed = |record: RecordView<'_>| match is_retry {
         true => addressee(&record) == Some(&queue.group),
         false => {
@@ -120,7 +118,9 @@ async fn pass_next<C: Connection>(
     let source = queue.clone();
     let searched = unread.clone();
     let takers = takers.clone();
-    let (offsets, end) = retries.read(move |retries| find_owed(retries, &source, searched, &takers)).await?;
+    let gate = parts.gate.clone();
+    let (offsets, end) =
+        retries.read(move |retries| find_owed(retries, &source, searched, &takers, &gate)).await?;
     let mut lock = leadership.lock_copies_and_commits().await;
     if end == unread.start || !state.groups.has(&queue.group) {
         return Ok(false);

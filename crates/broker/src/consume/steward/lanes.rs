@@ -8,7 +8,8 @@ use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
 use super::hand_back::hand_back;
-use super::parts::{FIRST_HEARTBEAT_WAIT, StewardParts};
+use super::inherited::Inherited;
+use super::parts::StewardParts;
 use crate::clients::Connection;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
@@ -21,22 +22,21 @@ use crate::state::{Family, LaneCommand, Lanes, SubscriptionGroup, Topic};
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
 const LAST_COMMIT_WAIT: Duration = Duration::from_secs(6);
 
-/// What the steward remembers about lanes during one term.
+/// The steward's memory of lanes during one term.
 pub(super) struct LaneKeeper {
     /// The version of the table of consumer groups, and the lanes that the table had then.
     lanes: (Option<u64>, Vec<Arc<SubscriptionGroup>>),
     /// For each lane, the time until which it has had consumers, or the time at which it was found to have ended.
     used_at: BTreeMap<(String, bool), Instant>,
-    /// The lanes from earlier terms, whose consumers this leader may not know at first.
-    inherited: Vec<String>,
-    began: Instant,
+    /// The lanes from earlier terms.
+    inherited: Inherited,
 }
 
 impl LaneKeeper {
     pub(super) fn new(replica: &Replica) -> Self {
         let families = replica.state().lanes.all();
-        let inherited = families.iter().flat_map(|family| family.lanes()).map(str::to_owned).collect();
-        Self { lanes: (None, Vec::new()), used_at: BTreeMap::new(), inherited, began: Instant::now() }
+        let inherited = Inherited::new(families.iter().flat_map(|family| family.lanes()).map(str::to_owned));
+        Self { lanes: (None, Vec::new()), used_at: BTreeMap::new(), inherited }
     }
 
     /// Returns all consumer groups that are lanes.
@@ -73,11 +73,10 @@ impl LaneKeeper {
             let is_due = used_at.elapsed() >= LAST_COMMIT_WAIT && parts.replica.state().groups.has(lane.base);
             return Ok(is_due && hand_back(parts, leadership, name, lane.base).await?);
         }
-        let may_be_unknown = self.began.elapsed() < FIRST_HEARTBEAT_WAIT && self.inherited.contains(name);
         // The consumers do not connect to a broker group that has none of their topics.
         if topics.is_empty() || !parts.clients.consumer_ids(name).is_empty() {
             *used_at = Instant::now();
-        } else if !may_be_unknown && is_idle(lane, *used_at) {
+        } else if self.inherited.knows_consumers_of(name) && is_idle(lane, *used_at) {
             tracing::info!(lane = name, base = lane.base, "a lane ends, because it has had no consumers");
             let mut change = GroupChange::new(name);
             change.attributes.set(LANE_ENDED, "true");

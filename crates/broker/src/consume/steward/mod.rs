@@ -2,18 +2,18 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `task` | runs the steps in the modules below once a second |
+//! | `task` | runs the steps in the modules below, and those of `consume/broadcasters.rs`, once a second |
 //! | `watch` | records which consumers disagree or are drained |
 //! | `release` | delivers deferred messages |
 //! | `lanes` | gives lanes their offsets, ends idle ones, and forgets their old rules |
 //! | `hand_back` | defers the messages that an ended lane has left |
-//! | `redelivery` | copies messages into a retry queue |
+//! | `inherited` | the consumer groups whose consumers a new leader may not know yet |
 //! | `parts` | the parts of the broker that the steps use |
 
 mod hand_back;
+mod inherited;
 mod lanes;
 mod parts;
-mod redelivery;
 mod release;
 mod task;
 mod watch;

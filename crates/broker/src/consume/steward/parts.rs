@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
 use crate::clients::{ClientRegistry, Connection};
+use crate::consume::deploy::Gate;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Retries, is_bound, topics_of};
 use crate::consume::pop::PopService;
@@ -21,9 +21,6 @@ use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
 use crate::state::{OffsetCommit, PopCommand, Pops, Topic};
 
-/// A new leader has heard of every running consumer after this time, which covers the interval of heartbeats.
-pub(super) const FIRST_HEARTBEAT_WAIT: Duration = Duration::from_secs(35);
-
 pub(crate) struct StewardParts<'a, C: Connection> {
     pub(crate) replica: &'a Arc<Replica>,
     pub(crate) clients: &'a ClientRegistry<C>,
@@ -32,6 +29,7 @@ pub(crate) struct StewardParts<'a, C: Connection> {
     pub(crate) queues: &'a Arc<QueueLookup>,
     pub(crate) retries: &'a Arc<Retries>,
     pub(crate) pops: &'a PopService,
+    pub(crate) gate: &'a Arc<Gate>,
     pub(crate) traffic: &'a Traffic,
     /// The size of the machine's memory, which decides where a new consumer group starts.
     pub(crate) memory_bytes: u64,

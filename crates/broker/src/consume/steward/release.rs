@@ -9,11 +9,10 @@ use raftmq_message::topic::retry_topic;
 use raftmq_raft::{Change, Purpose};
 
 use super::parts::StewardParts;
-use super::redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, origin_of};
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::deploy::takes_retry;
 use crate::consume::filter::Filter;
-use crate::consume::owed::Retries;
+use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, origin_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::origin_topic;
@@ -203,5 +202,5 @@ async fn release<C: Connection>(
     redelivery.open_queues(parts.retries, recipient).await?;
     let change =
         Change::new::<Deferred>(&DeferredCommand::Remove { queue, offsets: redelivery.done.clone() })?;
-    redelivery.write(&lock, parts.replica, change).await.map(|()| true)
+    redelivery.write(&lock, parts.replica, Some(change)).await.map(|()| true)
 }

@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::lanes::{LaneKeeper, forget_passed_rules};
 use super::parts::StewardParts;
 use super::release::Releases;
 use super::watch::Watch;
 use crate::clients::Connection;
+use crate::consume::broadcasters::Roster;
 use crate::error::Error;
 use crate::leader::{LeaderTask, Leadership};
 use crate::observe::tasks::Task;
 use crate::state::DEPLOYMENT_FEATURE_LEVEL;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// The table of broadcasting consumers can be large, so it is read as a whole only at this interval.
+const ROSTER_REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Steward<'a, C: Connection>(pub(crate) StewardParts<'a, C>);
 
@@ -24,6 +27,8 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
         let mut watch = Watch::new(parts.replica);
         let mut releases = Releases::default();
         let mut keeper = LaneKeeper::new(parts.replica);
+        let roster = Roster { replica: parts.replica, clients: parts.clients };
+        let mut reviewed = Instant::now();
         loop {
             let mut has_more = false;
             if parts.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {
@@ -50,6 +55,11 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
                     finish(&family.base, outcome.map(|()| false));
                 }
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));
+                Box::pin(roster.enter_running(&leadership)).await.unwrap_or_else(|error| step.fail(error));
+                if reviewed.elapsed() >= ROSTER_REVIEW_INTERVAL {
+                    reviewed = Instant::now();
+                    Box::pin(roster.review(&leadership)).await.unwrap_or_else(|error| step.fail(error));
+                }
             }
             if has_more {
                 tokio::task::yield_now().await;

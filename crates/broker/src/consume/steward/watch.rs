@@ -8,7 +8,8 @@ use raftmq_raft::Purpose;
 use raftmq_store::Boundary;
 use tokio::time::Instant;
 
-use super::parts::{FIRST_HEARTBEAT_WAIT, StewardParts};
+use super::inherited::Inherited;
+use super::parts::StewardParts;
 use crate::clients::{Audience, Connection, ConsumeFromWhere, SubscriptionLookup, Subscriptions};
 use crate::consume::offsets::{initial_offset, split_into_batches};
 use crate::consume::owed::topics_of;
@@ -37,11 +38,10 @@ const NOTICE_MS_MAX: i64 = 2000;
 /// Clients that start at a time begin this long ago by default.
 const DEFAULT_START_AGE_MS: i64 = 1_800_000;
 
-/// What the steward remembers about consumers during one term.
+/// The steward's memory of consumers during one term.
 pub(super) struct Watch {
-    began: Instant,
     /// The consumer groups that earlier leaders have entered.
-    inherited: BTreeSet<String>,
+    inherited: Inherited,
     /// The version of the table of consumer groups, and those that were draining consumers then.
     draining: (Option<u64>, Vec<String>),
     /// For each consumer group, the time since which a filter has had no consumer, or a consumer is being drained.
@@ -69,8 +69,9 @@ impl Clocks {
 
 impl Watch {
     pub(super) fn new(replica: &Replica) -> Self {
-        let inherited = replica.state().deployments.all().iter().map(|known| known.group.clone()).collect();
-        Self { began: Instant::now(), inherited, draining: (None, Vec::new()), since: BTreeMap::new() }
+        let inherited =
+            Inherited::new(replica.state().deployments.all().iter().map(|known| known.group.clone()));
+        Self { inherited, draining: (None, Vec::new()), since: BTreeMap::new() }
     }
 
     /// Returns the consumer groups that have an entry in the table, or need one.
@@ -104,7 +105,7 @@ impl Watch {
         if let Some(group) = state.groups.get(name) {
             let mut clocks =
                 Clocks { earlier: self.since.remove(name).unwrap_or_default(), present: BTreeMap::new() };
-            let knows_all = !self.inherited.contains(name) || self.began.elapsed() >= FIRST_HEARTBEAT_WAIT;
+            let knows_all = self.inherited.knows_consumers_of(name);
             let parties = audience.as_ref().map_or(&[][..], |audience| &audience.parties);
             let now_ms = parts.replica.group().clock().now_ms();
             let since_ms = before.disagreeing_since_ms;
@@ -155,7 +156,7 @@ impl Watch {
         let state = parts.replica.state();
         let is_over = |floor: &OffsetCommit| {
             state.offsets.get(&floor.group, &floor.topic, floor.queue_id) != Some(floor.offset)
-                || self.began.elapsed() >= FIRST_HEARTBEAT_WAIT
+                || self.inherited.knows_all_consumers()
                     && parts.clients.consume_settings(&floor.group).is_none()
         };
         for floors in split_into_batches(state.reset_floors.all().into_iter().filter(is_over)) {

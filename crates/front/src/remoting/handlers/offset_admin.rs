@@ -65,10 +65,11 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
     let copy = check.map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
     context.create_group(destination).await?;
     let subscribed: BTreeSet<_> = context.broker.clients().subscribed_topics(source).into_iter().collect();
-    let requested_topic = header.topic.filter(|topic| !topic.is_empty());
-    let is_selected = |topic: &str| {
+    let requested_topic = header.topic.filter(|topic| !topic.is_empty()).map(|topic| topic.to_string());
+    let is_offline = header.offline;
+    let is_selected = move |topic: &str| {
         requested_topic.as_deref().is_none_or(|requested_topic| requested_topic == topic)
-            && (header.offline || subscribed.is_empty() || subscribed.contains(topic))
+            && (is_offline || subscribed.is_empty() || subscribed.contains(topic))
     };
     context.broker.copy_offsets(copy, is_selected).await?;
     Reply::empty()

@@ -2,7 +2,9 @@
 
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::metadata::GroupChange;
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::delivery_attributes::{PAUSED, RATE_LIMIT};
+use raftmq_message::RecordView;
 
 use super::*;
 
@@ -140,6 +142,43 @@ async fn consumer_without_retries_waits_and_a_rollback_leaves_its_messages_owed_
     assert_eq!(lag(&f, "copy"), 1);
     broker.resets().discard_deferred("G", Some("T")).await.unwrap();
     assert_eq!(lag(&f, "G"), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_offsets_includes_the_retries_that_wait_are_due_or_are_in_flight() {
+    let (f, mut client) = start_with(&["waiting", "in flight", "consumed", "due"]).await;
+    let broker = &f.broker.context.broker;
+    let bodies_in = |topic: &str| {
+        let queue = QueueReader::new(&f.broker.context.replica, topic, 0);
+        let records = queue.unexpired().map(|offset| queue.message_at(offset).unwrap().unwrap());
+        records.map(|record| RecordView::parse(&record).unwrap().body().to_vec()).collect::<Vec<_>>()
+    };
+    let held = client.pop(pop_of(4)).await;
+    let first = QueueReader::new(&f.broker.context.replica, "T", 0).message_at(0).unwrap().unwrap();
+    client
+        .call_ok(crate::tests::send_back::send_back(RecordView::parse(&first).unwrap().physical_offset(), 18))
+        .await;
+    client.call_ok(held[0].acknowledgement()).await;
+    for offset in 1..4 {
+        let popped_ms = f.state.pops.get("G", "T", 0).unwrap().get(offset).unwrap().popped_ms;
+        let queue = raftmq_broker::state::PopQueue { group: "G".into(), topic: "T".into(), queue_id: 0 };
+        let receipt = raftmq_broker::state::Receipt { offset, popped_ms };
+        assert_eq!(broker.pop_service().release_as_operator(queue, receipt).await, Ok(true));
+        f.wait_until(|_| bodies_in("%RETRY%G_T").len() as u64 == offset).await;
+    }
+    let retries = client.pop(pop_of(2)).await;
+    assert_eq!(bodies(&retries), ["in flight", "consumed"]);
+    client.call_ok(retries[1].acknowledgement()).await;
+    for (copy, topic) in [("other", "U"), ("copy", "T")] {
+        change(&f, copy, &[]).await.unwrap();
+        broker
+            .copy_offsets(broker.check_offset_copy("G", copy).unwrap(), move |name| name == topic)
+            .await
+            .unwrap();
+    }
+    assert_eq!(bodies_in("%RETRY%copy"), [&b"in flight"[..], b"due", b"waiting"]);
+    assert_eq!([lag(&f, "copy"), lag(&f, "other"), lag(&f, "G")], [3, 0, 2]);
     f.stop().await;
 }
 

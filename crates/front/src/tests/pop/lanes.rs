@@ -126,7 +126,15 @@ async fn ended_lane_keeps_what_only_its_own_consumers_subscribed_to_until_the_ba
     assert_eq!(stable.pull("%RETRY%G", 1, 1500).await, (vec![], 1));
     assert!(delete(&f, "L").await.unwrap_err().contains("still has consumers"));
     assert!(f.broker.context.broker.check_offset_copy("G", "L").is_err());
-    assert!(f.broker.context.broker.check_offset_copy("G", "renamed").is_err());
+    assert!(
+        f.broker
+            .context
+            .broker
+            .check_offset_copy("G", "renamed")
+            .unwrap_err()
+            .to_string()
+            .contains("ended lane L")
+    );
     drop((stable, canary));
     let mut promoted = Puller::push(&f, "G", "promoted", &promoted).await;
     let mut bodies = promoted.collect("%RETRY%G", 1, 2).await;

@@ -32,6 +32,7 @@ impl LocalMember {
             Request::ResetOffsets(reset) => json_of(self.reset_offsets(reset).await),
             Request::CopyOffsets(copy) => json_of(self.copy_offsets(&copy).await),
             Request::DeleteOffsets(old) => json_of(Box::pin(self.delete_offsets(&old)).await),
+            Request::ForgetStopped(old) => json_of(self.forget_stopped(&old.group).await),
             Request::DiscardDeferred(old) => json_of(self.discard_deferred(&old).await),
             Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
             Request::SetRequestMode(set) => json_of(self.set_request_mode(&set).await),

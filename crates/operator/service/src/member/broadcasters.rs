@@ -1,16 +1,15 @@
-//! Decides whether queues can go without a loss for broadcasting consumers. A broker group knows such a consumer only while
-//! it is connected, and a consumer that has lost its connection registers again only with its next heartbeat.
+//! Decides whether queues can go without a loss for broadcasting consumers. Only such a consumer itself knows what it has
+//! read, so one that does not run counts as lagging until an operator gives it up.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_api::Problem;
-use raftmq_broker::state::Topic;
+use raftmq_api::text::counted;
+use raftmq_broker::state::{BroadcasterKey, Topic};
 use raftmq_front::BroadcasterName;
-use tokio::time::Instant;
 
-use super::local::LocalMember;
+use super::local::{LocalMember, problem_of};
 use crate::call::Laggard;
 
 impl LocalMember {
@@ -20,49 +19,36 @@ impl LocalMember {
         topics: &[Arc<Topic>],
     ) -> Result<Option<Laggard>, Problem> {
         let leadership = self.leadership()?;
-        let progress = self.server.broadcaster_progress(topics).await;
+        let running = self.server.broadcaster_progress(topics).await;
+        if let Some((name, _)) = running.iter().find(|(_, has_finished)| !**has_finished) {
+            return Ok(Some(Laggard::Broadcaster {
+                group: name.group.clone(),
+                client_id: name.client_id.to_string(),
+            }));
+        }
         // Clients send their heartbeats as often as they renew their routes.
-        let patience = Duration::from_secs(self.node.record.drain_seconds);
-        let lagging = remember_lagging(&mut self.lasting.lagging_broadcasters.lock(), progress, patience);
-        Ok(match lagging {
-            Some(BroadcasterName { group, client_id }) => {
-                Some(Laggard::Broadcaster { group, client_id: client_id.to_string() })
+        if leadership.age() < Duration::from_secs(self.node.record.drain_seconds) {
+            return Ok(Some(Laggard::Unknown));
+        }
+        for known in self.broker().known_broadcasters(topics) {
+            let BroadcasterKey { group, client_id, .. } = known.key();
+            if !running
+                .contains_key(&BroadcasterName { group: group.to_owned(), client_id: client_id.into() })
+            {
+                return Ok(Some(Laggard::StoppedBroadcaster {
+                    group: group.to_owned(),
+                    client_id: client_id.to_owned(),
+                }));
             }
-            None => (leadership.age() < patience).then_some(Laggard::Unknown),
-        })
+        }
+        Ok(None)
     }
-}
 
-/// Records when each consumer was last seen lagging, and returns one that has not finished since then. A consumer that has
-/// been away for `patience` is given up.
-fn remember_lagging(
-    last_seen: &mut BTreeMap<BroadcasterName, Instant>,
-    progress: BTreeMap<BroadcasterName, bool>,
-    patience: Duration,
-) -> Option<BroadcasterName> {
-    last_seen.retain(|name, seen| !progress.contains_key(name) && seen.elapsed() < patience);
-    let lagging = progress.into_iter().filter(|(_, has_finished)| !has_finished);
-    last_seen.extend(lagging.map(|(name, _)| (name, Instant::now())));
-    last_seen.keys().next().cloned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lagging_consumer_is_awaited_while_it_reconnects() {
-        let name = BroadcasterName { group: "G".into(), client_id: "c".into() };
-        let mut last_seen = BTreeMap::new();
-        let mut lags = |has_finished: Option<bool>, patience_s| {
-            let progress =
-                has_finished.map(|has_finished| (name.clone(), has_finished)).into_iter().collect();
-            remember_lagging(&mut last_seen, progress, Duration::from_secs(patience_s)).is_some()
-        };
-        assert!(lags(Some(false), 3600));
-        assert!(lags(None, 3600));
-        assert!(!lags(Some(true), 3600));
-        assert!(lags(Some(false), 0));
-        assert!(!lags(None, 0));
+    /// Returns a sentence with the number of forgotten consumers.
+    pub(super) async fn forget_stopped(&self, group: &str) -> Result<Vec<String>, Problem> {
+        self.leadership()?;
+        self.existing_group(group)?;
+        let count = self.broker().forget_stopped_broadcasters(group).await.map_err(problem_of)?;
+        Ok(vec![format!("{} has forgotten {}.", self.name(), counted(count as u64, "consumer"))])
     }
 }

@@ -59,6 +59,27 @@ impl LocalMember {
         Ok(missed)
     }
 
+    /// Returns the changes of users after a revision that this member knows of, if it is a witness.
+    pub(super) fn testify(&self, revision: u64, needs_leader: bool) -> Result<MissedUsers, Problem> {
+        if needs_leader {
+            self.leadership()?;
+        }
+        let is_home = self.state().layout.get().is_some();
+        if is_home && self.is_leader() {
+            return self.user_changes_after(revision, true);
+        }
+        let member = self.node.members().into_iter().find(|member| member.broker_name() == self.name());
+        let heard = member.and_then(|member| member.witnessed_changes());
+        let heard =
+            heard.ok_or_else(|| ProblemKind::Unavailable.with("it has found no witness since its start"))?;
+        let mut missed =
+            if is_home { self.user_changes_after(revision, false)? } else { MissedUsers::default() };
+        if heard.concerns(revision) {
+            missed.absorb(heard);
+        }
+        Ok(missed)
+    }
+
     async fn change_journal(&self, command: JournalCommand) -> Result<(), Problem> {
         self.broker().change_journal(&command).await.map_err(problem_of)
     }

@@ -12,10 +12,9 @@ use raftmq_broker::clients::Connection;
 use raftmq_broker::leader::Leadership;
 use raftmq_broker::state::{Journal, State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
-use raftmq_front::{BroadcasterName, BrokerServer, Refusal, RefusalReason};
+use raftmq_front::{BrokerServer, Refusal, RefusalReason};
 use raftmq_raft::{DesiredRole, GroupStatus, LowLevelCause, MissingFeatureLevel};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
-use tokio::time::Instant;
 
 use crate::history::History;
 use crate::node::NodeParts;
@@ -36,8 +35,6 @@ pub(super) struct LastingParts {
     pub(super) journal_turn: AsyncMutex<()>,
     /// The broker groups that have missed changes of the journal, as this node last saw them while it led the home.
     pub(super) behind: Mutex<Vec<String>>,
-    /// The broadcasting consumers that had not finished queues which are about to go, with the time at which this was last seen.
-    pub(super) lagging_broadcasters: Mutex<BTreeMap<BroadcasterName, Instant>>,
 }
 
 pub(crate) struct Members {

@@ -119,6 +119,7 @@ impl LocalMember {
             Call::UserChanges { after, needs_leader } => {
                 return json_of(self.user_changes_after(after, needs_leader));
             }
+            Call::Testimony { after, needs_leader } => return json_of(self.testify(after, needs_leader)),
             Call::Behind => return json_of(self.leadership().map(|_| self.lasting.behind.lock().clone())),
             Call::TopicNames { after } => return json_of(self.topic_names_after(&after)),
             Call::Shapes(topics) => return json_of(self.shapes(&topics)),

@@ -144,14 +144,27 @@ impl LocalMember {
             });
         }
         if reset.queue.is_none() && self.broker().resets().skips_retries(&topic, target) {
-            effect.skipped += deferred + self.pop_retry_count(&reset.group, &topic.name);
-            let pair = Pair { group: &reset.group, topic: &topic.name };
-            effect.skipped += self.broker().count_sent_back(pair).map_err(problem_of)?;
+            effect.skipped += deferred + self.retry_count(&reset.group, &topic.name)?;
+            for lane in self.broker().resets().owing_lanes(&reset.group) {
+                effect.skipped += self.retry_count(&lane, &topic.name)?;
+                for QueueReset { queue, before, .. } in &effect.queues {
+                    // The later messages of the lane are in the lag of its base group too.
+                    let backlog = self.backlog(&lane, &topic.name, *queue);
+                    let passed = backlog.committed.and(*before).map_or(0, |before| backlog.lag_below(before));
+                    effect.skipped += backlog.deferred() + passed;
+                }
+            }
         }
         match reset.queue.filter(|_| effect.queues.is_empty()) {
             Some(queue) => Err(not_found("queue", &format!("{}/{queue}", self.name()))),
             None => Ok(effect),
         }
+    }
+
+    /// Counts the retries that a consumer group has from one topic, whether they are due or not.
+    fn retry_count(&self, group: &str, topic: &str) -> Result<u64, Problem> {
+        let sent_back = self.broker().count_sent_back(Pair { group, topic }).map_err(problem_of)?;
+        Ok(sent_back + self.pop_retry_count(group, topic))
     }
 
     pub(super) async fn reset_offsets(&self, reset: ResetOffsets) -> Result<Reset, Problem> {
@@ -187,7 +200,8 @@ impl LocalMember {
             let creation = GroupChange::new(&copy.group);
             self.broker().consumer_groups().change_group(&creation).await.map_err(problem_of)?;
         }
-        let is_selected = |topic: &str| copy.topic.as_deref().is_none_or(|only| only == topic);
+        let only = copy.topic.clone();
+        let is_selected = move |topic: &str| only.as_deref().is_none_or(|only| only == topic);
         self.broker().copy_offsets(checked, is_selected).await.map_err(problem_of)
     }
 }

@@ -190,7 +190,11 @@ fn consumption_by(laggard: &Laggard, broker: &str) -> String {
             "the consumer group {group} to catch up on {broker}; `raftmq group show {group}` says why it lags; if it is out of use, delete it"
         ),
         Laggard::Broadcaster { group, client_id } => format!(
-            "the broadcasting consumer {} of {group} to catch up on {broker}; if it does not need these messages, stop it",
+            "the broadcasting consumer {} of {group} to catch up on {broker}; if it does not need these messages, stop it and run `raftmq group forget-stopped {group}`",
+            quoted(client_id)
+        ),
+        Laggard::StoppedBroadcaster { group, client_id } => format!(
+            "the stopped broadcasting consumer {} of {group} to return to {broker}; if it does not need these messages, run `raftmq group forget-stopped {group}`",
             quoted(client_id)
         ),
         Laggard::Unknown => format!("broadcasting consumers to register at the new leader of {broker}"),

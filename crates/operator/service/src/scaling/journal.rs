@@ -24,7 +24,7 @@ const ROUNDS_PER_CHECK: u64 = 5;
 /// One broker group that is far behind holds up the others for this long at most.
 const REPEATING_TIME_MAX: Duration = Duration::from_secs(2);
 /// The logins of a broker group that returns wait this long for an answer of the home.
-const HOME_PATIENCE: Duration = Duration::from_secs(1);
+pub(super) const HOME_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The broker groups that share one journal.
 struct Circle {
@@ -170,17 +170,29 @@ async fn ask_members_of_home(
     after: u64,
 ) -> MissedUsers {
     let query = Call::UserChanges { after, needs_leader: false };
-    let addresses = directory.addresses.get(&circle.home).into_iter().flatten();
+    let mut missed = MissedUsers { home: circle.home.clone(), ..MissedUsers::default() };
+    let answers = ask_all_members(brokers, directory, &circle.home, &query).await;
+    answers.into_iter().for_each(|known| missed.absorb(known));
+    missed
+}
+
+/// Returns the answers that the members of a broker group give in time.
+pub(super) async fn ask_all_members(
+    brokers: &Brokers,
+    directory: &Directory,
+    broker: &str,
+    query: &Call,
+) -> Vec<MissedUsers> {
+    let addresses = directory.addresses.get(broker).into_iter().flatten();
     let remote = addresses.map(|address| RemoteMember { address: address.clone(), in_own_group: None });
-    let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, &query)).collect();
-    if let Some(own) = brokers.members.running(&circle.home) {
+    let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, query)).collect();
+    if let Some(own) = brokers.members.running(broker) {
+        let query = query.clone();
         members.push(Box::pin(async move { Ok(own.execute(query).await) }));
     }
     let answers = join_all(members.into_iter().map(|answer| timeout(HOME_PATIENCE, answer))).await;
     let results = answers.into_iter().flatten().flatten().flat_map(|answer| answer.result);
-    let mut missed = MissedUsers { home: circle.home.clone(), ..MissedUsers::default() };
-    results.flat_map(serde_json::from_value).for_each(|known| missed.absorb(known));
-    missed
+    results.flat_map(serde_json::from_value).collect()
 }
 
 /// Returns the revisions that the other broker groups have reached, as far as their leaders answer.

@@ -8,6 +8,7 @@
 //! | `topic_plans`, `jobs`, `shapes` | plan and take the steps that move topics and messages |
 //! | `barriers` | lets orderly consumers go on after such steps |
 //! | `journal` | records the changes for all broker groups, and repeats those that one has missed |
+//! | `witnesses` | finds out which changes of users a member has missed before its start |
 //! | `follower` | enters this node in the layout, and keeps this node's copy current |
 
 mod barriers;
@@ -19,8 +20,10 @@ pub(crate) mod journal;
 mod operations;
 mod shapes;
 mod topic_plans;
+mod witnesses;
 
 pub(crate) use barriers::lift_barriers;
 pub(crate) use controller::control;
 pub(crate) use follower::Follower;
 pub(crate) use home::Home;
+pub(crate) use witnesses::hear_witnesses;

@@ -14,8 +14,7 @@ use crate::layout::{Aim, Job, Reshape, Survey, no_leader};
 const SINGLE_PRODUCER_NOTE: &str = "Orderly consumers keep the order in which each producer sends a key. Messages of different \
                                     producers can change places if both are sent between the two marks.";
 
-const BROADCASTERS_NOTE: &str =
-    "The cluster waits only for broadcasting consumers that are running, so start yours now.";
+const BROADCASTERS_NOTE: &str = "The change also waits for broadcasting consumers, including those that have stopped in the last 30 days.";
 
 /// The jobs with which a change begins, and what the operator should know about them.
 #[derive(Default)]
@@ -177,7 +176,12 @@ impl Home<'_> {
             counted(messages, "message")
         ));
         plan.notes.push(BROADCASTERS_NOTE.to_owned());
-        if let Some(Laggard::Group(group) | Laggard::Broadcaster { group, .. }) = laggard {
+        if let Some(
+            Laggard::Group(group)
+            | Laggard::Broadcaster { group, .. }
+            | Laggard::StoppedBroadcaster { group, .. },
+        ) = laggard
+        {
             plan.notes.push(format!("The consumer group {group} has not consumed all of them yet."));
         }
         Ok(plan)

@@ -187,6 +187,9 @@ fn delivery_actions(visit: &Visit, group: &Group, topics: &[&str]) -> Markup {
         @if group.summary.deferred > 0 {
             (visit.button("Discard the deferred messages", "", DiscardDeferred { group: name(), topic: None }))
         }
+        @if group.summary.is_broadcasting || group.clients.is_empty() && group.queues.is_empty() {
+            (visit.button("Forget stopped broadcasting consumers", "", ForgetStopped { group: name() }))
+        }
         @if let Some(first) = dropped.first() {
             (visit.form("Delete the offsets of a topic", DeleteOffsets { group: name(), topic: (**first).to_owned() }, &["group"],
                 select("Topic", "topic", dropped.iter().map(|topic| (topic, topic)), None)))

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
+use raftmq_message::topic::SCHEDULE_TOPIC;
 use raftmq_raft::{Change, Purpose};
 
-use crate::consume::owed::Retries;
+use super::retries::Retries;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::LEASE_END_BYTES_MAX;
@@ -17,10 +18,10 @@ use crate::replica::Replica;
 use crate::state::PopQueue;
 
 /// One entry deals with at most this many messages.
-pub(super) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
+pub(crate) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
 
-/// What becomes of one message.
-pub(super) enum Choice {
+/// The decision about one message.
+pub(crate) enum Choice {
     /// The message stays owed where it is.
     Keep,
     /// The message has expired.
@@ -31,17 +32,17 @@ pub(super) enum Choice {
 
 /// The result of looking at the first messages of a list.
 #[derive(Default)]
-pub(super) struct Redelivery {
+pub(crate) struct Redelivery {
     entry: MessageEntry,
     queues: BTreeSet<(String, u32)>,
     /// The offsets of the messages that are copied or dropped, or that have expired.
-    pub(super) done: Vec<u64>,
+    pub(crate) done: Vec<u64>,
     /// The offset after the last message that was looked at.
-    pub(super) end: u64,
+    pub(crate) end: u64,
 }
 
 /// Returns the topic in which the consumer group of a queue has first met one of its messages.
-pub(super) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a str {
+pub(crate) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a str {
     match popped_topic(&queue.group, &queue.topic) {
         name if is_retry_queue_of(&queue.group, name) => origin_topic(record),
         name => name,
@@ -51,7 +52,7 @@ pub(super) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a
 impl Redelivery {
     /// Encodes copies for the consumer group `recipient`, as many as fit an entry. This may wait for the archive, so the caller
     /// must hold no lock.
-    pub(super) async fn prepare(
+    pub(crate) async fn prepare(
         retries: &Arc<Retries>,
         queue: &PopQueue,
         offsets: Vec<u64>,
@@ -67,8 +68,7 @@ impl Redelivery {
                 retries.read_max(&queue, offsets.first().copied().unwrap_or(0), MESSAGES_PER_ENTRY_MAX);
             let mut result = Self::default();
             for offset in offsets.into_iter().take(count) {
-                let slice =
-                    reader.unexpired_message(offset).map_err(|error| Error::Store(error.to_string()))?;
+                let slice = reader.message_at(offset).map_err(|error| Error::Store(error.to_string()))?;
                 let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
                 let choice = record.as_ref().map_or(Choice::Drop, |record| choose(retries, replica, record));
                 let is_done = !matches!(choice, Choice::Keep);
@@ -93,23 +93,24 @@ impl Redelivery {
     }
 
     /// Creates the retry queues of the copies. The caller holds the lock of the copies.
-    pub(super) async fn open_queues(&self, retries: &Retries, recipient: &str) -> Result<(), Error> {
+    pub(crate) async fn open_queues(&self, retries: &Retries, recipient: &str) -> Result<(), Error> {
         for (topic, queue_id) in &self.queues {
             retries.open(recipient, topic, *queue_id).await?;
         }
         Ok(())
     }
 
-    /// Stores the copies in one entry with the change that ends their originals (*Invariant 12*).
-    pub(super) async fn write(
+    /// Stores the copies in one entry with the change that ends their originals, if they end (*Invariant 12*).
+    pub(crate) async fn write(
         self,
         lock: &Leadership,
         replica: &Replica,
-        change: Change,
+        change: Option<Change>,
     ) -> Result<(), Error> {
-        let entry = match self.entry.count {
-            0 => Entry::Change(Purpose::Consumption, change),
-            _ => Entry::Messages(MessageEntry { change: Some(change), ..self.entry }),
+        let entry = match (self.entry.count, change) {
+            (0, None) => return Ok(()),
+            (0, Some(change)) => Entry::Change(Purpose::Consumption, change),
+            (_, change) => Entry::Messages(MessageEntry { change, ..self.entry }),
         };
         lock.write(entry).await.stored()?;
         replica.wait_until_visible().await;
@@ -120,7 +121,7 @@ impl Redelivery {
 /// Returns the attempts that the copy of a message states. Only a retry has used up any.
 fn history<'a>(queue: &PopQueue, recipient: &'a str, record: &RecordView<'_>) -> FailedDelivery<'a> {
     let of_retry = FailedDelivery::of_retry(recipient, record);
-    match is_retry_queue_of(&queue.group, &queue.topic) {
+    match is_retry_queue_of(&queue.group, &queue.topic) || queue.topic == SCHEDULE_TOPIC {
         true => of_retry,
         false => FailedDelivery { attempts: 0, interruptions: 0, ..of_retry },
     }

@@ -1,0 +1,47 @@
+//! [`Witness`]: a member's knowledge of the changes of users that it has missed while it was down.
+
+use parking_lot::Mutex;
+use raftmq_admin::MissedUsers;
+
+#[derive(Default)]
+enum Knowledge {
+    /// The member has not looked for a witness yet, or needs none.
+    #[default]
+    None,
+    /// The member has looked in vain, so it accepts no login.
+    Awaited,
+    /// The member has been in touch with the cluster's journal, directly or through a witness, and still lacks these changes.
+    Witnessed(MissedUsers),
+}
+
+#[derive(Default)]
+pub(crate) struct Witness(Mutex<Knowledge>);
+
+impl Witness {
+    /// Returns `None` unless the member can be a witness for others.
+    pub(crate) fn changes(&self) -> Option<MissedUsers> {
+        if let Knowledge::Witnessed(missed) = &*self.0.lock() { Some(missed.clone()) } else { None }
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        matches!(*self.0.lock(), Knowledge::Awaited)
+    }
+
+    pub(super) fn set(&self, missed: MissedUsers) {
+        *self.0.lock() = Knowledge::Witnessed(missed);
+    }
+
+    /// Notes that no witness was found. Returns true if that is new.
+    pub(super) fn begin_waiting(&self) -> bool {
+        let mut knowledge = self.0.lock();
+        let is_new = matches!(*knowledge, Knowledge::None);
+        if is_new {
+            *knowledge = Knowledge::Awaited;
+        }
+        is_new
+    }
+
+    pub(super) fn forget(&self) {
+        *self.0.lock() = Knowledge::None;
+    }
+}
