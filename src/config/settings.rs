@@ -246,7 +246,7 @@ static START_SETTINGS: &[Setting] = &[
     node!("admin_trust_loopback", switch, security.admin_trust_loopback)
         .means("Give HTTP requests from this machine all rights without a login"),
     node!("trust_stored_users", switch, security.trust_stored_users)
-        .means("After a start, accept the stored users even if no running node can tell which of them were revoked meanwhile"),
+        .means("After a start, accept the stored users even if the first broker group has no leader that can tell which of them were revoked"),
     Setting::new("audit_dir", "PATH", Scope::Node, Target::Path(|args, path| args.security.audit_dir = Some(path)))
         .means("The directory for the audit log. Without it, `audit` in `dir`"),
     node!("max_connections", "NUMBER", security.max_connections, |text| number(text, 1..=10_000_000)? as usize).default("20000")

@@ -95,7 +95,7 @@ impl Gate {
                     "a new cluster imports initial_acl_file only when all its nodes and all name servers in namesrv \
                      answer, so start those that are down; the logs of the nodes name the one that is missing"
                 } else {
-                    "if the cluster has no users, set initial_acl_file, or create one with RAFTMQ_CLIENT_ACL_KEY_FILE"
+                    "if the first broker group is down, start it; if the cluster has no users, set initial_acl_file, or create one with RAFTMQ_CLIENT_ACL_KEY_FILE"
                 };
                 return ProblemKind::Unavailable.with(format!(
                     "this node knows no users yet, or reaches no leader that confirms them: ask another node; {remedy}"

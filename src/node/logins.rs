@@ -72,7 +72,10 @@ impl MemberLogins<'_> {
                 Some(_) => tokio::select! {
                     biased;
                     () = self.wait_until_table_is_current() => {
-                        self.member.witness().set(MissedUsers::default());
+                        // A member that only trusts its own files must not vouch for others.
+                        if !self.member.trusts_stored_users() || self.member.witness().changes().is_some() {
+                            self.member.witness().set(MissedUsers::default());
+                        }
                         stand_in.end();
                     }
                     () = self.refresh() => {}
@@ -103,7 +106,10 @@ impl MemberLogins<'_> {
         if !was_stopped && witness.changes().is_some() {
             return true;
         }
-        let testimony = self.member.hear_witnesses().await;
+        let testimony = match self.member.hear_witnesses().await {
+            Testimony::Missing if self.member.trusts_stored_users() => Testimony::Unneeded,
+            heard => heard,
+        };
         match testimony {
             // The next start of a stopped member needs a witness again.
             _ if was_stopped => {
@@ -123,8 +129,8 @@ impl MemberLogins<'_> {
                 if self.started.elapsed() >= LEADER_SEARCH_TIME && witness.begin_waiting() {
                     tracing::warn!(
                         event = "no-users",
-                        "the member of {} is not ready: {NO_WITNESS_REASON}",
-                        self.member.name()
+                        broker = self.member.name(),
+                        "this node has just started, and {NO_WITNESS_REASON}"
                     );
                 }
                 return false;

@@ -52,9 +52,8 @@ const VOTERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
 
 /// The reason why a member accepts no login after its start.
-pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because no running node can tell which users were revoked \
-                                 while it was down: start a majority of the first broker group, or restart this node with \
-                                 the setting trust_stored_users";
+pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because only a leader of the first broker group can tell which users were revoked while this \
+     node was down: start a majority of that broker group, or restart this node with the setting trust_stored_users";
 
 /// Follows the error of a write for which the member has stopped.
 const WAITING_FOR_SPACE_ADVICE: &str =
@@ -213,10 +212,13 @@ impl Member {
 
     pub(crate) async fn hear_witnesses(&self) -> Testimony {
         match self.resources.admin.get().and_then(Weak::upgrade) {
-            _ if self.resources.args.security.trust_stored_users => Testimony::Unneeded,
             Some(admin) => admin.hear_witnesses(self.name()).await,
             None => Testimony::Missing,
         }
+    }
+
+    pub(super) fn trusts_stored_users(&self) -> bool {
+        self.resources.args.security.trust_stored_users
     }
 
     pub(crate) fn witness(&self) -> &Witness {

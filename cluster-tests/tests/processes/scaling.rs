@@ -415,7 +415,7 @@ impl AbsentGroup {
 }
 
 #[test]
-fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_majority() {
+fn returning_broker_group_that_trusts_its_users_still_refuses_those_that_a_running_node_knows_as_revoked() {
     let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
     wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
     wait_until("the removal at node 1", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));
@@ -435,7 +435,10 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
     };
     // A change for broker-b alone makes its users look newer than those of the cluster.
     for name in ["carol", "dave"] {
-        cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
+        cluster.spawn(
+            4,
+            &format!("--join-cluster {} --trust-stored-users", cluster.address(1, PortKind::Admin)),
+        );
         wait_for_logins();
         cluster.succeed(4, &format!("user add {name} --role view --broker broker-b"));
         wait_for_logins();
@@ -448,7 +451,7 @@ fn returning_broker_group_accepts_no_revoked_login_while_the_first_one_has_no_ma
 }
 
 #[test]
-fn returning_broker_group_accepts_no_login_until_a_node_can_tell_it_the_revocations() {
+fn returning_broker_group_accepts_no_login_until_the_first_one_has_a_leader() {
     let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
     cluster.kill(3);
     wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
@@ -475,6 +478,30 @@ fn returning_broker_group_accepts_no_login_until_a_node_can_tell_it_the_revocati
         assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);
         broker_code(broker_b, &kept) == ACCEPTED
     });
+}
+
+#[test]
+fn broker_group_keeps_its_logins_through_a_rolling_restart_while_the_first_one_is_down() {
+    let mut cluster = Cluster::with_access_control();
+    cluster.start(&FOUNDERS);
+    let token = cluster
+        .succeed(1, "user add alice --role own")
+        .lines()
+        .find(|line| line.starts_with("alice:"))
+        .unwrap()
+        .to_owned();
+    cluster.start(&[4, 5, 6]);
+    cluster.succeed(1, "cluster add-broker broker-b --yes");
+    let wait_for_login = |cluster: &Cluster, node| {
+        wait_until("the login", || broker_code(cluster.client_address(node, 10_921), &token) == ACCEPTED);
+    };
+    [4, 5, 6].into_iter().for_each(|node| wait_for_login(&cluster, node));
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    for node in [4, 5, 6] {
+        cluster.kill(node);
+        cluster.start(&[node]);
+        wait_for_login(&cluster, node);
+    }
 }
 
 #[test]
@@ -619,10 +646,12 @@ fn topic_is_resized_and_spread_inside_the_cluster() {
     cluster.succeed(1, "offset reset billing Orders --to last --yes");
     let wait_for = |text: &str| wait_until(text, || cluster.succeed(1, "cluster layout").contains(text));
     wait_for("of caches to catch up on broker-b");
-    assert!(cluster.succeed(1, "group forget-stopped caches --yes").contains("broker-b has forgotten 0"));
+    assert!(!cluster.succeed(1, "group forget-stopped caches --yes").contains("cache-1"));
     drop(connection);
     wait_for("of caches to return to broker-b");
-    assert!(cluster.succeed(1, "group forget-stopped caches --yes").contains("broker-b has forgotten 1"));
+    assert!(
+        cluster.succeed(1, "group forget-stopped caches --yes").contains("broker-b knew 1 stopped consumer")
+    );
     cluster.succeed(1, "cluster layout --wait");
     wait_until("three queues", || queues() == [json!([3, 3]), json!([3, 3])]);
 }

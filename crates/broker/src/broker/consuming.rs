@@ -108,7 +108,7 @@ impl<C: Connection> Broker<C> {
     /// Checks that offsets can be copied between two consumer groups. The destination may be missing.
     ///
     /// # Errors
-    /// Only one of them consumes the lite topics of a parent, the destination is a lane, or the source has lanes.
+    /// Only one of them consumes the lite topics of a parent, the destination is a lane, or either of them has lanes.
     pub fn check_offset_copy<'a>(
         &self,
         source: &'a str,
@@ -116,11 +116,14 @@ impl<C: Connection> Broker<C> {
     ) -> Result<OffsetCopy<'a>, Error> {
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
         let is_lane =
-            self.replica.state().groups.get(destination).is_some_and(|group| group.lane().is_some());
+            |name| self.replica.state().groups.get(name).is_some_and(|group| group.lane().is_some());
         let family = self.replica.state().lanes.family_of(source).filter(|family| family.base == source);
         let reason = match (parent_of(source), parent_of(destination)) {
-            _ if is_lane => format!(
-                "{destination} is a lane, whose messages {source} has not consumed: a lane starts at the right offsets by itself"
+            _ if is_lane(destination) => format!(
+                "{destination} is a lane, which cannot take copied offsets: a lane starts at the right offsets by itself"
+            ),
+            _ if self.replica.state().lanes.family_of(destination).is_some() => format!(
+                "{destination} has lanes, which would keep their own offsets: copy to a consumer group without lanes"
             ),
             _ if let Some(family) = family => lanes_in_the_way(&family, destination),
             (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
@@ -183,12 +186,12 @@ fn lanes_in_the_way(family: &Family, destination: &str) -> String {
     let base = &family.base;
     match family.lanes().find(|lane| family.end_of(lane).is_none()) {
         Some(lane) => format!(
-            "{base} has the lane {lane}, whose unconsumed messages {destination} would skip: first run `raftmq group change \
-             {lane} --end-lane`"
+            "{base} has the lane {lane}, whose unconsumed messages {destination} would skip: first end that lane for good with \
+             `raftmq group change {lane} --end-lane`, and let {base} take over its messages"
         ),
         None => format!(
-            "{base} has not taken over all messages of its ended lane {lane} yet, so {destination} would skip them: let the \
-             consumers of {base} catch up, or look at `raftmq group show {lane}`",
+            "{base} still shares messages with its ended lane {lane}: try again when that lane has no lag, and {base} has \
+             consumed the messages from before the lane's end",
             lane = family.lanes().next().unwrap_or_default()
         ),
     }

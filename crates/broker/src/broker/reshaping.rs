@@ -72,11 +72,20 @@ impl<C: Connection> Broker<C> {
         known
     }
 
-    /// Forgets the broadcasting consumers of a consumer group that do not run, and returns their number.
+    /// Lets this broker group keep a topic's queues for broadcasting consumers that another broker group has seen.
     ///
     /// # Errors
     /// This member is not the leader, or the change is not stored.
-    pub async fn forget_stopped_broadcasters(&self, group: &str) -> Result<usize, Error> {
+    pub async fn adopt_broadcasters(&self, keys: Vec<BroadcasterKey<'_>>) -> Result<(), Error> {
+        let roster = Roster { replica: &self.replica, clients: &self.clients };
+        roster.adopt(&Leadership::current(&self.replica)?, keys).await
+    }
+
+    /// Forgets the broadcasting consumers of a consumer group that do not run, and returns their client ids.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the change is not stored.
+    pub async fn forget_stopped_broadcasters(&self, group: &str) -> Result<BTreeSet<String>, Error> {
         let roster = Roster { replica: &self.replica, clients: &self.clients };
         roster.forget_stopped(&Leadership::current(&self.replica)?, group).await
     }

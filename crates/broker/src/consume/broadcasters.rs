@@ -1,6 +1,6 @@
 //! [`Roster`]: keeps the table of broadcasting consumers in step with the consumers that run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raftmq_raft::{Change, Purpose};
@@ -15,7 +15,7 @@ use crate::state::{Broadcaster, BroadcasterKey, Broadcasters, NamedCommand};
 const STOPPED_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The table has at most this many pairs of a consumer and a topic.
 const ENTRIES_MAX: usize = 200_000;
-/// A change with this many entries fits the smallest segment, even with the longest names.
+/// A change with this many entries fits the smallest segment, even with the longest names and the most queues.
 const COMMANDS_PER_CHANGE_MAX: usize = 32;
 
 pub(crate) struct Roster<'a, C: Connection> {
@@ -24,20 +24,24 @@ pub(crate) struct Roster<'a, C: Connection> {
 }
 
 impl<C: Connection> Roster<'_, C> {
-    /// Returns the names of the entries that the running consumers need.
-    fn running(&self) -> BTreeSet<String> {
-        let mut names = BTreeSet::new();
+    /// Returns the names of the entries that the running consumers need, each with the number of queues of its topic.
+    fn running(&self) -> BTreeMap<String, u32> {
+        let mut names = BTreeMap::new();
         for (group, kind) in self.clients.broadcasting_groups() {
             if !self.replica.state().groups.has(&group) {
                 continue;
             }
             for (party, ids) in self.clients.parties(&group) {
                 let assigns = kind == ConsumeType::Actively && party.topics().next().is_none();
-                let existing =
-                    party.topics().filter(|topic| self.replica.topic_or_light_queue(topic).is_ok());
-                for topic in existing.map(Some).chain(assigns.then_some(None)) {
+                let with_queues =
+                    |topic| Some((Some(topic), self.replica.topic_or_light_queue(topic).ok()?.read_queues));
+                for (topic, queues) in
+                    party.topics().filter_map(with_queues).chain(assigns.then_some((None, 0)))
+                {
                     names.extend(
-                        ids.iter().map(|id| BroadcasterKey { group: &group, topic, client_id: id }.name()),
+                        ids.iter().map(|id| {
+                            (BroadcasterKey { group: &group, topic, client_id: id }.name(), queues)
+                        }),
                     );
                 }
             }
@@ -45,24 +49,62 @@ impl<C: Connection> Roster<'_, C> {
         names
     }
 
+    fn new_entry(&self, name: String, first_queues: u32) -> Broadcaster {
+        let since = self.replica.store().max_physical_offset();
+        Broadcaster { name, since, stopped_ms: None, first_queues, begun_queues: BTreeSet::new() }
+    }
+
+    /// Enters consumers that another broker group knows. All queues of their topic on this broker group are new to them.
+    pub(crate) async fn adopt(
+        &self,
+        leadership: &Leadership,
+        keys: Vec<BroadcasterKey<'_>>,
+    ) -> Result<(), Error> {
+        let missing = keys
+            .into_iter()
+            .map(BroadcasterKey::name)
+            .filter(|name| !self.replica.state().broadcasters.has(name));
+        let add = |name| NamedCommand::Add { value: self.new_entry(name, 0), max: ENTRIES_MAX as u32 };
+        let commands = missing.map(add).collect();
+        write(leadership, commands).await
+    }
+
+    /// Stores which new queues the consumers have begun.
+    pub(crate) async fn enter_begun_queues(&self, leadership: &Leadership) -> Result<(), Error> {
+        let state = self.replica.state();
+        let begun = state.begun_queues.0.lock().clone();
+        let mut changed = BTreeMap::new();
+        for (name, queue_id) in &begun {
+            if let Some(known) = state.broadcasters.get(name) {
+                changed
+                    .entry(name)
+                    .or_insert_with(|| Broadcaster::clone(&known))
+                    .begun_queues
+                    .insert(*queue_id);
+            }
+        }
+        write(leadership, changed.into_values().map(NamedCommand::Put).collect()).await?;
+        state.begun_queues.0.lock().retain(|queue| !begun.contains(queue));
+        Ok(())
+    }
+
     /// Enters the consumers that have started. The cost depends only on the number of running consumers.
     pub(crate) async fn enter_running(&self, leadership: &Leadership) -> Result<(), Error> {
         let table = &self.replica.state().broadcasters;
-        let since = self.replica.store().max_physical_offset();
         let mut commands = Vec::new();
         let mut count = table.count();
-        for name in self.running() {
+        for (name, queues) in self.running() {
             match table.get(&name) {
                 Some(known) if known.stopped_ms.is_none() => {}
-                Some(known) => commands.push(NamedCommand::Put(Broadcaster {
-                    name,
-                    since: known.since,
-                    stopped_ms: None,
-                })),
+                Some(known) => commands
+                    .push(NamedCommand::Put(Broadcaster { stopped_ms: None, ..Broadcaster::clone(&known) })),
                 None => {
                     count += 1;
-                    let new = Broadcaster { name, since, stopped_ms: None };
-                    commands.extend((count <= ENTRIES_MAX).then_some(NamedCommand::Put(new)));
+                    let value = self.new_entry(name, queues);
+                    commands.extend(
+                        (count <= ENTRIES_MAX)
+                            .then_some(NamedCommand::Add { value, max: ENTRIES_MAX as u32 }),
+                    );
                 }
             }
         }
@@ -94,23 +136,29 @@ impl<C: Connection> Roster<'_, C> {
         write(leadership, self.stopped().into_iter().filter_map(command).collect()).await
     }
 
-    /// Removes the stopped consumers of a consumer group, and returns their number.
-    pub(crate) async fn forget_stopped(&self, leadership: &Leadership, group: &str) -> Result<usize, Error> {
+    /// Removes the stopped consumers of a consumer group, and returns their client ids.
+    pub(crate) async fn forget_stopped(
+        &self,
+        leadership: &Leadership,
+        group: &str,
+    ) -> Result<BTreeSet<String>, Error> {
         let mut stopped = self.stopped();
         stopped.retain(|known| known.key().group == group);
-        let count = BTreeSet::from_iter(stopped.iter().map(|known| known.key().client_id)).len();
+        let ids = stopped.iter().map(|known| known.key().client_id.to_owned()).collect();
         write(
             leadership,
             stopped.into_iter().map(|known| NamedCommand::Delete { name: known.name }).collect(),
         )
         .await?;
-        Ok(count)
+        Ok(ids)
     }
 
     fn stopped(&self) -> Vec<Broadcaster> {
         let running = self.running();
         let all = self.replica.state().broadcasters.all().into_iter();
-        all.filter(|known| !running.contains(&known.name)).map(|known| Broadcaster::clone(&known)).collect()
+        all.filter(|known| !running.contains_key(&known.name))
+            .map(|known| Broadcaster::clone(&known))
+            .collect()
     }
 }
 

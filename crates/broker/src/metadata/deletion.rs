@@ -1,5 +1,6 @@
 //! Deletes topics and consumer groups, together with their messages, offsets, leases and retries.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_archive::RescueCommand;
@@ -127,10 +128,15 @@ impl Deletions {
         if queue_ids.is_empty() || is_retry_queue(topic) {
             return Ok(());
         }
+        let broadcasters = state.broadcasters.all();
+        let broadcasting = BTreeSet::from_iter(broadcasters.iter().map(|known| known.key().group));
         let mut commits = Vec::new();
         for group in state.groups.all().iter().map(|group| &group.name) {
             let members = self.subscriptions.audience(group, None);
-            if members.as_ref().is_some_and(|members| members.is_broadcasting()) {
+            if members
+                .as_ref()
+                .map_or(broadcasting.contains(group.as_str()), |members| members.is_broadcasting())
+            {
                 continue;
             }
             let is_subscribed = members.is_some_and(|members| members.subscribes_to(topic));

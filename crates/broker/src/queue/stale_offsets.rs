@@ -67,6 +67,25 @@ impl GroupPlace<'_> {
         None
     }
 
+    /// Returns the offset at which a broadcasting consumer has to go on in a queue that was added after it had begun the topic.
+    /// By default, the consumer would start at the end of that queue. Only the leader notes that the consumer has begun.
+    pub(crate) fn restart_in_new_queue(&self, client_id: &str, offset: u64, is_leader: bool) -> Option<u64> {
+        let state = self.replica.state();
+        let queue =
+            (BroadcasterKey { group: self.group, topic: Some(self.topic), client_id }.name(), self.queue_id);
+        // The steward removes a queue from this set only after the table has it, so the set is read first.
+        if state.begun_queues.0.lock().contains(&queue)
+            || !state.broadcasters.get(&queue.0)?.is_new_queue(self.queue_id)
+        {
+            return None;
+        }
+        let start = self.stored().start;
+        if offset <= start && is_leader {
+            state.begun_queues.0.lock().insert(queue);
+        }
+        (offset > start).then_some(start)
+    }
+
     /// Returns the offset for a pull from beyond the end, if an earlier queue with this name was deleted.
     pub(crate) fn restart_beyond_end(&self) -> Option<u64> {
         self.replica.state().removals.recent.has(self.topic).then(|| self.proven_offset(&self.stored()))

@@ -1,6 +1,9 @@
 //! The table of the broadcasting consumers that the broker group has seen. Such a consumer keeps its offsets on its own host,
 //! so without this table nothing would tell that a stopped one still needs a topic.
 
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
 use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
@@ -33,9 +36,18 @@ pub struct Broadcaster {
     pub(crate) since: u64,
     /// The time since which the consumer has not read the topic; `None` while it does.
     pub(crate) stopped_ms: Option<i64>,
+    /// The topic had this many queues on this broker group when the consumer chose its place in the topic.
+    pub(crate) first_queues: u32,
+    /// The later queues that the consumer has begun at their first messages.
+    pub(crate) begun_queues: BTreeSet<u32>,
 }
 
 impl Broadcaster {
+    /// Returns true for a queue that was added after the consumer had chosen its place, and that it has not begun.
+    pub(crate) fn is_new_queue(&self, queue_id: u32) -> bool {
+        queue_id >= self.first_queues && !self.begun_queues.contains(&queue_id)
+    }
+
     pub fn key(&self) -> BroadcasterKey<'_> {
         let (group, rest) = self.name.split_once(SEPARATOR).unwrap_or_default();
         let (topic, client_id) = rest.split_once(SEPARATOR).unwrap_or_default();
@@ -63,3 +75,8 @@ impl Broadcasters {
         known.any(|known| known.since < physical_offset)
     }
 }
+
+/// The new queues that consumers have begun at this leader, and that the table does not have yet. Each is the name of an entry
+/// with a queue id.
+#[derive(Debug, Default)]
+pub(crate) struct BegunQueues(pub(crate) Mutex<BTreeSet<(String, u32)>>);

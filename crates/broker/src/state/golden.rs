@@ -384,7 +384,7 @@ fn changes() -> Vec<(&'static str, Change)> {
 
 fn sample_broadcaster() -> Broadcaster {
     let name = BroadcasterKey { group: "g", topic: Some("t"), client_id: "c" }.name();
-    Broadcaster { name, since: 1, stopped_ms: Some(2) }
+    Broadcaster { name, since: 1, stopped_ms: Some(2), first_queues: 3, begun_queues: [4].into() }
 }
 
 fn sample_reshaping() -> Reshaping {

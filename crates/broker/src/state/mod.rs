@@ -105,6 +105,7 @@ pub use archived::Archived;
 pub(crate) use archived::{ARCHIVE_FEATURE_LEVEL, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
 pub(crate) use barriers::NEVER;
 pub use barriers::{Barrier, BarrierCommand, Barriers, Era, Reshaping, Stage};
+pub(crate) use broadcasters::BegunQueues;
 pub use broadcasters::{Broadcaster, BroadcasterKey, Broadcasters};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
 pub use carried::{Carried, CarryCommand, Parcel, QueueName};
@@ -200,6 +201,7 @@ pub struct State {
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
     pub broadcasters: Arc<Broadcasters>,
+    pub(crate) begun_queues: Arc<BegunQueues>,
 }
 
 impl Default for State {
@@ -225,6 +227,7 @@ impl Default for State {
             deployments: Arc::default(),
             lanes: Arc::default(),
             broadcasters: Arc::default(),
+            begun_queues: Arc::default(),
             archived,
             recalls,
             carried,

@@ -321,6 +321,34 @@ async fn broadcasting_consumer_is_sent_back_once_after_a_deletion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcasting_consumer_of_another_broker_group_begins_a_queue_at_its_start_once() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    let key = raftmq_broker::state::BroadcasterKey { group: "G", topic: Some("T"), client_id: "known" };
+    f.broker.context.broker.adopt_broadcasters(vec![key]).await.unwrap();
+    let version = f.state.broadcasters.version();
+    client.call_ok(create_topic_request()).await;
+    send_and_get_offset(&mut client, "new").await;
+    assert_eq!(max_offset(&mut client).await, 1);
+    let from_end = || pull("T", 1, 0, "*");
+    let mut known = broadcaster(&f, "known").await;
+    assert_eq!(moved_to(&known.call(from_end()).await), 0);
+    assert_eq!(pull_from_start(&mut known).await.len(), 1);
+    assert_eq!(known.call_for_code(from_end()).await, response::PULL_NOT_FOUND);
+    f.wait_until(|f| f.state.broadcasters.version() > version).await;
+    let f = f.restart().await;
+    for id in ["known", "fresh"] {
+        assert_eq!(
+            broadcaster(&f, id).await.call_for_code(from_end()).await,
+            response::PULL_NOT_FOUND,
+            "{id}"
+        );
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queue_without_sends_is_in_use_until_each_broadcasting_consumer_has_read_it() {
     let f = Fixture::start().await;
     let mut client = f.client().await;

@@ -159,7 +159,7 @@ impl Request {
                 }
             ),
             Self::CopyOffsets(copy) => format!(
-                "Replace the offsets of the consumer group {} by those of {}{}. Retries are not copied.",
+                "Replace the offsets of the consumer group {} by those of {}{}. It also gets the unconsumed retries.",
                 copy.group,
                 copy.source,
                 copy.topic.as_ref().map(|topic| format!(" in the topic {topic}")).unwrap_or_default()
@@ -171,7 +171,7 @@ impl Request {
             ),
             Self::ForgetStopped(old) => format!(
                 "Forget the stopped broadcasting consumers of the consumer group {}. The cluster then removes queues and broker \
-                 groups without waiting for them.",
+                 groups without waiting for them. A forgotten consumer that returns counts as a new one.",
                 old.group
             ),
             Self::DiscardDeferred(old) => format!(

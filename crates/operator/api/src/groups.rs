@@ -257,6 +257,9 @@ pub struct Lane {
     /// The time without consumers after which the lane ends.
     pub idle_ms: Option<u64>,
     pub has_ended: bool,
+    /// True if the lane has ended and still has a lag. Only the list of a base group's lanes sets this.
+    #[serde(default)]
+    pub is_handing_back: bool,
 }
 
 /// A consumer that gets no further messages.

@@ -269,7 +269,9 @@ pub(crate) struct TopicShape {
     pub(crate) topic: Topic,
     /// The consumer groups that keep their progress in the topic.
     pub(crate) readers: Vec<String>,
-    /// The settings and the request modes of the readers.
+    /// The consumer group and the client id of each broadcasting consumer that reads the topic, or has read it.
+    pub(crate) broadcasters: BTreeSet<(String, String)>,
+    /// The settings and the request modes of the readers and of the broadcasting consumers.
     pub(crate) definitions: Vec<Definition>,
 }
 

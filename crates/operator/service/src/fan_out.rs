@@ -104,7 +104,14 @@ fn failure_of(failures: &[(&str, Problem)], done: &[&str]) -> Problem {
     if first.kind == ProblemKind::Invalid && done.is_empty() {
         return first.clone();
     }
-    let mut details: Vec<_> = failures.iter().map(|(name, problem)| format!("{name}: {problem}")).collect();
+    let of_equal_problems = |alike: &[(&str, Problem)]| {
+        let names: Vec<_> = alike.iter().map(|(name, _)| *name).collect();
+        format!("{}: {}", names.join(", "), alike[0].1)
+    };
+    let is_alike = |(_, one): &(&str, Problem), (_, other): &(&str, Problem)| {
+        one.kind == ProblemKind::Refused && one == other
+    };
+    let mut details: Vec<_> = failures.chunk_by(is_alike).map(of_equal_problems).collect();
     details.extend((!done.is_empty()).then(|| format!("the change is made on {}", done.join(", "))));
     let is_unknown = |(_, problem): &(&str, Problem)| problem.kind == ProblemKind::OutcomeUnknown;
     // `Unavailable` promises that nothing was changed.

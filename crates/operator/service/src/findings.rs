@@ -306,7 +306,8 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
         ));
     } else if is_ended_lane(group) {
         let remedy = "The base group gets a message as soon as it has running consumers and all their filters match that message. \
-                      To give the messages up instead, run `raftmq group discard-deferred`.";
+                      Messages in flight and waiting retries follow when they are due. To give the messages up instead, run \
+                      `raftmq offset reset LANE TOPIC --to last`.";
         let text = "The lane has ended, and its base group has not taken over all its messages yet.";
         found.extend(
             (group.lag > 0)
@@ -404,6 +405,14 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
         );
         found.push(Finding::new(Info, text, "Look at that message with `raftmq message show`."));
     }
+    found.extend(group.lanes.iter().filter(|lane| lane.is_handing_back).map(|lane| {
+        let text = format!("Its ended lane {} has not handed all messages back yet.", lane.name);
+        Finding::new(
+            Info,
+            text,
+            "Keep its consumers running, and look at that lane with `raftmq group show`.",
+        )
+    }));
     if !group.drains.is_empty() && group.drains.len() >= group.clients.len() {
         let remedy = "Start another consumer, or run `raftmq group change NAME --undrain CLIENT_ID`.";
         found.push(Finding::new(Warning, "All its consumers are drained, so it gets no messages.", remedy));

@@ -164,7 +164,14 @@ impl Merge for Group {
             },
         );
         let lanes = self.lanes.drain(..).chain(other.lanes);
-        self.lanes = combined(lanes, |lane| lane.name.clone(), |all, one| all.has_ended |= one.has_ended);
+        self.lanes = combined(
+            lanes,
+            |lane| lane.name.clone(),
+            |all, one| {
+                all.has_ended |= one.has_ended;
+                all.is_handing_back |= one.is_handing_back;
+            },
+        );
         let drains = self.drains.drain(..).chain(other.drains);
         self.drains = combined(drains, |drain| drain.consumer.clone(), |all, one| all.is_done &= one.is_done);
         self.is_deferring_suspended |= other.is_deferring_suspended;

@@ -22,7 +22,7 @@ pub enum Testimony {
     /// The cluster has no broker group that could serve while the home is down.
     Unneeded,
     Given(MissedUsers),
-    /// No member that answers has been in touch with the home's journal since its own start.
+    /// No witness answers.
     Missing,
 }
 

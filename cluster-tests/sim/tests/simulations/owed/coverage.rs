@@ -15,6 +15,7 @@ const REASONS: &[(&str, &str)] = &[
         "AddBroker RetireBroker Rebalance DecommissionNode CancelLayoutChange ResizeTopic SpreadTopic",
         "the simulator's runs of the kind `scaling` draw them",
     ),
+    ("ForgetStopped", "the model has no broadcasting consumers"),
     ("CancelDelayed", "it proposes the recalls that producers make here"),
     ("ImportUsers CopyUsers", "they only store users"),
     ("TakeOverArchive", "it only lets a restored group delete objects that have expired"),

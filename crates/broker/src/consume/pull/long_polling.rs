@@ -431,16 +431,21 @@ impl PullService {
         self.place_of(valid_pull).restart_of_pull(valid_pull.offset.try_into().ok()?)
     }
 
-    fn restart_of_broadcaster(&self, connection: u64, valid_pull: &ValidPull) -> Option<u64> {
-        let place = self.place_of(valid_pull);
-        // Pulls from other topics do not take the lock of the clients.
-        if !place.replica.state().removals.recent.has(place.topic) {
+    fn restart_of_broadcaster(
+        &self,
+        connection: u64,
+        valid_pull: &ValidPull,
+        reader: ReadRole,
+    ) -> Option<u64> {
+        if !valid_pull.is_broadcast {
             return None;
         }
-        let subscriptions = &self.validator.gate.subscriptions;
-        subscriptions.audience(place.group, None).filter(|audience| audience.is_broadcasting())?;
-        let client_id = subscriptions.client_id(place.group, connection)?;
-        place.restart_of_broadcaster(connection, &client_id, valid_pull.offset.try_into().ok()?)
+        let place = self.place_of(valid_pull);
+        let client_id = self.validator.gate.subscriptions.client_id(place.group, connection)?;
+        let offset = valid_pull.offset.try_into().ok()?;
+        place
+            .restart_of_broadcaster(connection, &client_id, offset)
+            .or_else(|| place.restart_in_new_queue(&client_id, offset, reader == ReadRole::Leader))
     }
 
     /// If an operator has reset the group's offset and the client has not been told yet, returns an `OffsetReset` result with the
@@ -460,7 +465,7 @@ impl PullService {
         };
         let offset = offset
             .or_else(|| self.restart_of(valid_pull))
-            .or_else(|| self.restart_of_broadcaster(connection, valid_pull))?;
+            .or_else(|| self.restart_of_broadcaster(connection, valid_pull, reader))?;
         let stored = QueueReader::new(replica, &topic.name, *queue_id).unexpired();
         Some(ScanResult::empty(
             PullStatus::OffsetReset,

@@ -101,6 +101,8 @@ pub(super) struct ValidPull {
     pub(super) filter: Filter,
     /// `None` if the sieve is empty, as it is for most pulls.
     pub(super) sieve: Option<Box<Sieve>>,
+    /// True if the consumers of the consumer group broadcast.
+    pub(super) is_broadcast: bool,
     denied: DeniedTopics,
     /// The version of the subscription that the client uses; `None` if the request contains the filter.
     pub(super) version: Option<i64>,
@@ -201,6 +203,7 @@ impl PullValidator {
         let reading = Reading { group: &group, topic: pull.topic, queue_id, filter: &filter };
         Ok(ValidPull {
             sieve: self.sieve_of(reading, audience.as_ref()),
+            is_broadcast: audience.as_ref().is_some_and(Audience::is_broadcasting),
             group,
             topic,
             queue_id,
@@ -233,6 +236,7 @@ impl PullValidator {
             })?;
         (valid_pull.group, valid_pull.topic, valid_pull.filter) = (group, topic, filter);
         valid_pull.sieve = self.sieve_of(valid_pull.reading(), audience.as_ref());
+        valid_pull.is_broadcast = audience.as_ref().is_some_and(Audience::is_broadcasting);
         Ok(reader)
     }
 

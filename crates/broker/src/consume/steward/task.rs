@@ -56,6 +56,9 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
                 }
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));
                 Box::pin(roster.enter_running(&leadership)).await.unwrap_or_else(|error| step.fail(error));
+                Box::pin(roster.enter_begun_queues(&leadership))
+                    .await
+                    .unwrap_or_else(|error| step.fail(error));
                 if reviewed.elapsed() >= ROSTER_REVIEW_INTERVAL {
                     reviewed = Instant::now();
                     Box::pin(roster.review(&leadership)).await.unwrap_or_else(|error| step.fail(error));

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_api::Problem;
-use raftmq_api::text::counted;
+use raftmq_api::text::{counted, quoted};
 use raftmq_broker::state::{BroadcasterKey, Topic};
 use raftmq_front::BroadcasterName;
 
 use super::local::{LocalMember, problem_of};
 use crate::call::Laggard;
+
+const NAMED_CONSUMERS_MAX: usize = 10;
 
 impl LocalMember {
     /// Returns a broadcasting consumer that may still need queues of these topics which take no more sends.
@@ -44,11 +46,14 @@ impl LocalMember {
         Ok(None)
     }
 
-    /// Returns a sentence with the number of forgotten consumers.
+    /// Returns a sentence that names the first forgotten consumers, if there are any.
     pub(super) async fn forget_stopped(&self, group: &str) -> Result<Vec<String>, Problem> {
         self.leadership()?;
         self.existing_group(group)?;
-        let count = self.broker().forget_stopped_broadcasters(group).await.map_err(problem_of)?;
-        Ok(vec![format!("{} has forgotten {}.", self.name(), counted(count as u64, "consumer"))])
+        let ids = self.broker().forget_stopped_broadcasters(group).await.map_err(problem_of)?;
+        let named: Vec<_> = ids.iter().take(NAMED_CONSUMERS_MAX).map(|id| quoted(id)).collect();
+        let count = counted(ids.len() as u64, "stopped consumer");
+        let sentence = format!("{} knew {count}, such as {}.", self.name(), named.join(", "));
+        Ok(Vec::from_iter((!ids.is_empty()).then_some(sentence)))
     }
 }

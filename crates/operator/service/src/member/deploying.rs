@@ -1,6 +1,7 @@
 //! One member's part in the deployment of consumers: their subscriptions, lanes, drains and deferred messages.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use raftmq_api::text::counted;
 use raftmq_api::{DeleteOffsets, DiscardDeferred, Drain, Lane, Problem, ProblemKind, Subscription};
@@ -16,6 +17,7 @@ pub(super) fn lane_of(group: &SubscriptionGroup) -> Option<Lane> {
         rule: lane.rule.to_owned(),
         idle_ms: lane.idle_time.map(|time| time.as_millis() as u64),
         has_ended: lane.has_ended,
+        is_handing_back: false,
     })
 }
 
@@ -23,7 +25,13 @@ impl LocalMember {
     /// Returns the lanes of a base group, including those that have ended.
     pub(super) fn lanes_of(&self, base: &str) -> Vec<Lane> {
         let groups = self.state().groups.all();
-        groups.iter().filter_map(|group| lane_of(group)).filter(|lane| lane.base == base).collect()
+        let of_base = |group: &Arc<SubscriptionGroup>| {
+            let lane = lane_of(group).filter(|lane| lane.base == base)?;
+            let is_handing_back =
+                lane.has_ended && self.group_summary(group).is_ok_and(|summary| summary.lag > 0);
+            Some(Lane { is_handing_back, ..lane })
+        };
+        groups.iter().filter_map(of_base).collect()
     }
 
     /// Returns each subscription that a consumer of a consumer group has, with all the consumers that have it.

@@ -64,20 +64,14 @@ impl LocalMember {
         if needs_leader {
             self.leadership()?;
         }
-        let is_home = self.state().layout.get().is_some();
-        if is_home && self.is_leader() {
+        if self.state().layout.get().is_some() {
             return self.user_changes_after(revision, true);
         }
         let member = self.node.members().into_iter().find(|member| member.broker_name() == self.name());
         let heard = member.and_then(|member| member.witnessed_changes());
         let heard =
             heard.ok_or_else(|| ProblemKind::Unavailable.with("it has found no witness since its start"))?;
-        let mut missed =
-            if is_home { self.user_changes_after(revision, false)? } else { MissedUsers::default() };
-        if heard.concerns(revision) {
-            missed.absorb(heard);
-        }
-        Ok(missed)
+        Ok(if heard.concerns(revision) { heard } else { MissedUsers::default() })
     }
 
     async fn change_journal(&self, command: JournalCommand) -> Result<(), Problem> {

@@ -150,8 +150,12 @@ impl LocalMember {
                 for QueueReset { queue, before, .. } in &effect.queues {
                     // The later messages of the lane are in the lag of its base group too.
                     let backlog = self.backlog(&lane, &topic.name, *queue);
-                    let passed = backlog.committed.and(*before).map_or(0, |before| backlog.lag_below(before));
-                    effect.skipped += backlog.deferred() + passed;
+                    let passed = backlog.next..backlog.committed.and(*before).unwrap_or(0);
+                    let unread = self
+                        .broker()
+                        .count_of_lane(&lane, &topic.name, *queue, passed)
+                        .map_err(unreadable)?;
+                    effect.skipped += backlog.deferred() + backlog.in_flight() + unread;
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! One member's part in a change of the queues of topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use raftmq_api::Problem;
 use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange, perm};
 use raftmq_broker::queue::QueueKind;
-use raftmq_broker::state::{Barrier, Era, Reshaping, Stage, Topic};
+use raftmq_broker::state::{Barrier, BroadcasterKey, Era, Reshaping, Stage, Topic};
 use tokio::time::sleep;
 
 use super::local::{LocalMember, problem_of};
@@ -41,11 +41,22 @@ impl LocalMember {
             .iter()
             .filter(|name| self.is_application_topic(name))
             .filter_map(|name| self.state().topics.get(name));
+        let known = self.state().broadcasters.all();
         let shape = |topic: Arc<Topic>| {
             let readers = self.broker().readers_of(&topic.name);
+            let keys = known.iter().map(|known| known.key());
+            let of_topic =
+                keys.filter(|key| key.topic == Some(&topic.name) && self.state().groups.has(key.group));
+            let broadcasters: BTreeSet<_> =
+                of_topic.map(|key| (key.group.to_owned(), key.client_id.to_owned())).collect();
+            let groups =
+                BTreeSet::from_iter(readers.iter().chain(broadcasters.iter().map(|(group, _)| group)));
             let definitions =
-                readers.iter().flat_map(|group| self.definitions_of_reader(group, &topic.name)).collect();
-            (topic.name.clone(), TopicShape { topic: Arc::unwrap_or_clone(topic), readers, definitions })
+                groups.into_iter().flat_map(|group| self.definitions_of_reader(group, &topic.name)).collect();
+            (
+                topic.name.clone(),
+                TopicShape { topic: Arc::unwrap_or_clone(topic), readers, broadcasters, definitions },
+            )
         };
         Ok(topics.map(shape).collect())
     }
@@ -59,8 +70,15 @@ impl LocalMember {
 
     /// Lets consumers read queues to which no producer sends yet.
     pub(super) async fn add_queues(&self, added: AddedQueues) -> Result<(), Problem> {
-        let AddedQueues { shape: TopicShape { topic, readers, definitions }, queues } = added;
+        let AddedQueues { shape: TopicShape { topic, readers, broadcasters, definitions }, queues } = added;
         let name = topic.name.clone();
+        // This comes first, as the leader would otherwise take a running consumer for one that has just chosen its place.
+        let keys = broadcasters.iter().map(|(group, client_id)| BroadcasterKey {
+            group,
+            topic: Some(&name),
+            client_id,
+        });
+        self.broker().adopt_broadcasters(keys.collect()).await.map_err(problem_of)?;
         let new =
             Topic { read_queues: queues, write_queues: queues, perm: topic.perm & !perm::WRITE, ..topic };
         self.inherit([vec![Definition::Topic(new)], definitions].concat()).await?;

@@ -71,7 +71,12 @@ impl Home<'_> {
                     let queues = match (shapes.after(reshape, broker), shapes.0.get(broker)) {
                         (queues, _) if queues > shapes.before(broker) => queues,
                         _ if inherits => shape.topic.read_queues,
-                        (_, Some(own)) if own.readers.len() < shape.readers.len() => own.topic.read_queues,
+                        (_, Some(own))
+                            if own.readers.len() < shape.readers.len()
+                                || own.broadcasters != shape.broadcasters =>
+                        {
+                            own.topic.read_queues
+                        }
                         _ => continue,
                     };
                     self.tell(
@@ -194,7 +199,7 @@ fn consumption_by(laggard: &Laggard, broker: &str) -> String {
             quoted(client_id)
         ),
         Laggard::StoppedBroadcaster { group, client_id } => format!(
-            "the stopped broadcasting consumer {} of {group} to return to {broker}; if it does not need these messages, run `raftmq group forget-stopped {group}`",
+            "the stopped broadcasting consumer {} of {group} to return to {broker}; start it, or give it up with `raftmq group forget-stopped {group}`",
             quoted(client_id)
         ),
         Laggard::Unknown => format!("broadcasting consumers to register at the new leader of {broker}"),

@@ -170,29 +170,17 @@ async fn ask_members_of_home(
     after: u64,
 ) -> MissedUsers {
     let query = Call::UserChanges { after, needs_leader: false };
-    let mut missed = MissedUsers { home: circle.home.clone(), ..MissedUsers::default() };
-    let answers = ask_all_members(brokers, directory, &circle.home, &query).await;
-    answers.into_iter().for_each(|known| missed.absorb(known));
-    missed
-}
-
-/// Returns the answers that the members of a broker group give in time.
-pub(super) async fn ask_all_members(
-    brokers: &Brokers,
-    directory: &Directory,
-    broker: &str,
-    query: &Call,
-) -> Vec<MissedUsers> {
-    let addresses = directory.addresses.get(broker).into_iter().flatten();
+    let addresses = directory.addresses.get(&circle.home).into_iter().flatten();
     let remote = addresses.map(|address| RemoteMember { address: address.clone(), in_own_group: None });
-    let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, query)).collect();
-    if let Some(own) = brokers.members.running(broker) {
-        let query = query.clone();
+    let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, &query)).collect();
+    if let Some(own) = brokers.members.running(&circle.home) {
         members.push(Box::pin(async move { Ok(own.execute(query).await) }));
     }
     let answers = join_all(members.into_iter().map(|answer| timeout(HOME_PATIENCE, answer))).await;
     let results = answers.into_iter().flatten().flatten().flat_map(|answer| answer.result);
-    results.flat_map(serde_json::from_value).collect()
+    let mut missed = MissedUsers { home: circle.home.clone(), ..MissedUsers::default() };
+    results.flat_map(serde_json::from_value).for_each(|known| missed.absorb(known));
+    missed
 }
 
 /// Returns the revisions that the other broker groups have reached, as far as their leaders answer.

@@ -47,6 +47,7 @@ impl Shapes {
         Some(TopicShape {
             topic: self.0.get(model)?.topic.clone(),
             readers: readers.into_iter().collect(),
+            broadcasters: self.0.values().flat_map(|shape| shape.broadcasters.clone()).collect(),
             definitions: self.0.values().flat_map(|shape| shape.definitions.clone()).collect(),
         })
     }

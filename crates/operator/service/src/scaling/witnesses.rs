@@ -1,15 +1,19 @@
-//! Finds a *witness* for a member that has just started: a member that has been in touch with the home's journal since its
-//! own start. The files of a node do not tell which users were revoked while that node was down, but a witness does.
+//! Finds a *witness* for a member that has just started. The files of a node do not tell which users were revoked while that
+//! node was down, and only the leader of the home knows all revocations. So a broker group that returns needs that leader.
+//!
+//! A member whose broker group has kept serving needs no more than the word of another member, because the member then accepts no
+//! login that its broker group has ever refused. The name server and the HTTP port of a node take the word of any broker group
+//! that serves.
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use super::journal::{HOME_PATIENCE, ask_all_members};
+use super::journal::HOME_PATIENCE;
 use crate::brokers::Brokers;
 use crate::call::Call;
 use crate::missed_users::{MissedUsers, Testimony};
 
-/// Asks the leader of the home, and otherwise all possible witnesses, which changes of users a member of this node has missed.
+/// Asks the leader of the home, and otherwise the other witnesses, which changes of users a member of this node has missed.
 pub(crate) async fn hear_witnesses(brokers: &Brokers, broker: &str) -> Testimony {
     // Without a layout, all broker groups run on the same nodes, so one that has a leader finds a majority of the home.
     let layout = brokers.members.node.layout().filter(|layout| layout.live_groups().count() > 1);
@@ -26,19 +30,35 @@ pub(crate) async fn hear_witnesses(brokers: &Brokers, broker: &str) -> Testimony
         // A member of the home gets its users from that leader.
         return Testimony::Given(if broker == home { missed } else { known });
     }
-    let of_any_member = Call::Testimony { after, needs_leader: false };
-    let others =
-        layout.live_groups().map(|(name, _)| name.as_str()).filter(|name| ![home, broker].contains(name));
-    let (of_home, of_own, of_others) = tokio::join!(
-        biased;
-        ask_all_members(brokers, &directory, home, &of_any_member),
-        ask_all_members(brokers, &directory, broker, &of_any_member),
-        join_all(others.map(ask_leader))
-    );
-    let answers: Vec<_> = of_home.into_iter().chain(of_own).chain(of_others.into_iter().flatten()).collect();
+    let answers: Vec<_> = if broker == home {
+        let others = layout.live_groups().map(|(name, _)| name.as_str()).filter(|name| *name != home);
+        join_all(others.map(ask_leader)).await.into_iter().flatten().collect()
+    } else {
+        ask_own_group(brokers, broker, after).await
+    };
     if answers.is_empty() {
         return Testimony::Missing;
     }
     answers.into_iter().for_each(|known| missed.absorb(known));
     Testimony::Given(missed)
+}
+
+/// Returns the answers of the other members of a broker group. They name only the changes that the broker group lacks, so they
+/// count only once this node's member has the log of its broker group.
+async fn ask_own_group(brokers: &Brokers, broker: &str, after: u64) -> Vec<MissedUsers> {
+    let Some(own) = brokers.members.running(broker).filter(|own| own.server.follows_users()) else {
+        return Vec::new();
+    };
+    let status = own.status();
+    let query = Call::Testimony { after, needs_leader: false };
+    let others = status.members.iter().filter(|member| member.id != status.node_id);
+    let answers =
+        join_all(others.map(|member| timeout(HOME_PATIENCE, own.ask(member.id, query.to_command())))).await;
+    answers
+        .into_iter()
+        .flatten()
+        .flatten()
+        .flat_map(|answer| answer.result)
+        .flat_map(serde_json::from_value)
+        .collect()
 }
