@@ -1,7 +1,6 @@
 //! One member's part in the deployment of consumers: their subscriptions, lanes, drains and deferred messages.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use raftmq_api::text::counted;
 use raftmq_api::{DeleteOffsets, DiscardDeferred, Drain, Lane, Problem, ProblemKind, Subscription};
@@ -22,18 +21,6 @@ pub(super) fn lane_of(group: &SubscriptionGroup) -> Option<Lane> {
 }
 
 impl LocalMember {
-    /// Returns the lanes of a base group, including those that have ended.
-    pub(super) fn lanes_of(&self, base: &str) -> Vec<Lane> {
-        let groups = self.state().groups.all();
-        let of_base = |group: &Arc<SubscriptionGroup>| {
-            let lane = lane_of(group).filter(|lane| lane.base == base)?;
-            let is_handing_back =
-                lane.has_ended && self.group_summary(group).is_ok_and(|summary| summary.lag > 0);
-            Some(Lane { is_handing_back, ..lane })
-        };
-        groups.iter().filter_map(of_base).collect()
-    }
-
     /// Returns each subscription that a consumer of a consumer group has, with all the consumers that have it.
     pub(super) fn subscriptions_of(&self, group: &str) -> Vec<Subscription> {
         let mut consumers: BTreeMap<_, Vec<String>> = BTreeMap::new();

@@ -93,6 +93,18 @@ impl LocalMember {
         }
     }
 
+    /// Returns the lanes of a base group, including those that have ended.
+    fn lanes_of(&self, base: &str) -> Vec<Lane> {
+        let groups = self.state().groups.all();
+        let of_base = |group: &Arc<SubscriptionGroup>| {
+            let lane = lane_of(group).filter(|lane| lane.base == base)?;
+            let is_handing_back =
+                lane.has_ended && self.group_summary(group).is_ok_and(|summary| summary.lag > 0);
+            Some(Lane { is_handing_back, ..lane })
+        };
+        groups.iter().filter_map(of_base).collect()
+    }
+
     pub(super) fn all_group_summaries(&self) -> Result<Vec<GroupSummary>, Problem> {
         self.history.lock().resends.retain(|name, _| self.state().groups.has(name));
         // The caller stores a sample, so it must not be repeated.
