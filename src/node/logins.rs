@@ -11,7 +11,7 @@
 //!    its leader has checked them, and so do those of a group that has missed changes of the cluster's journal. A node that
 //!    knows no users and has no replica of that broker group borrows the users that all other broker groups have in common.
 //!
-//! In a cluster that has grown to several broker groups, the third source also needs a witness after each start of the member:
+//! In a cluster that has grown to several broker groups, the third source also needs a witness whenever the member was away:
 //! `crates/operator/service/src/scaling/witnesses.rs`. Without one, the node accepts no login.
 
 use std::sync::Arc;
@@ -36,6 +36,8 @@ const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// A member whose broker group has a leader gets this long to apply its log, before its broker group is compared with the journal.
 const APPLYING_TIME_MAX: Duration = Duration::from_millis(200);
+/// A pause that lasts this long shows that the process was suspended.
+const SUSPENSION_MIN: Duration = Duration::from_secs(3);
 /// After its start, a node looks for a leader for this long before it trusts the users on its own disk.
 const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
 
@@ -84,9 +86,9 @@ impl MemberLogins<'_> {
                 // A node that knows of missed changes may answer only later.
                 None if self.is_lag_unknown() => match self.missed_changes().await {
                     Some(missed) => stand_in.begin(Arc::new(missed.unaffected(&self.member.login_users()))),
-                    None => sleep(REFRESH_INTERVAL).await,
+                    None => self.pause().await,
                 },
-                None => sleep(REFRESH_INTERVAL).await,
+                None => self.pause().await,
             }
         }
     }
@@ -98,12 +100,12 @@ impl MemberLogins<'_> {
             .is_ok_and(|running| running.server.follows_users() || running.server.is_between_leaders())
     }
 
-    /// Returns false while nobody can tell which changes of users the member has missed before its start.
+    /// Returns false while nobody can tell which changes of users the member has missed while it was away.
     async fn has_witness(&self) -> bool {
         let witness = self.member.witness();
-        let is_stopped = || !self.member.is_idle() && self.member.running().is_err();
-        let was_stopped = is_stopped();
-        if !was_stopped && witness.changes().is_some() {
+        if self.is_away() {
+            witness.end();
+        } else if witness.changes().is_some() {
             return true;
         }
         let testimony = match self.member.hear_witnesses().await {
@@ -111,13 +113,7 @@ impl MemberLogins<'_> {
             heard => heard,
         };
         match testimony {
-            // The next start of a stopped member needs a witness again.
-            _ if was_stopped => {
-                witness.forget();
-                return testimony == Testimony::Unneeded || testimony != Testimony::Missing && is_stopped();
-            }
-            Testimony::Unneeded if witness.is_awaited() => witness.forget(),
-            Testimony::Unneeded => {}
+            Testimony::Unneeded => witness.end_waiting(),
             Testimony::Given(mut missed) => {
                 if !missed.is_empty() {
                     missed.absorb(self.refused.get().unwrap_or_default());
@@ -130,13 +126,31 @@ impl MemberLogins<'_> {
                     tracing::warn!(
                         event = "no-users",
                         broker = self.member.name(),
-                        "this node has just started, and {NO_WITNESS_REASON}"
+                        "this node was away, and {NO_WITNESS_REASON}"
                     );
                 }
                 return false;
             }
         }
         true
+    }
+
+    /// Returns true if the home cannot bring its changes to this member. The home's own members are away only while they are stopped.
+    fn is_away(&self) -> bool {
+        match self.member.running() {
+            Ok(RunningMember { server, .. }) => !server.is_serving() && server.state().layout.get().is_none(),
+            Err(_) => !self.member.is_idle(),
+        }
+    }
+
+    /// Waits for the next turn. A process that was suspended meanwhile has been away, although its member may not have noticed.
+    async fn pause(&self) {
+        let began = Instant::now();
+        sleep(REFRESH_INTERVAL).await;
+        if began.elapsed() >= SUSPENSION_MIN {
+            self.member.witness().end();
+            self.member.keep_logins();
+        }
     }
 
     fn is_lag_unknown(&self) -> bool {
@@ -245,7 +259,7 @@ impl MemberLogins<'_> {
             }
             self.refused.set(Some(refused).filter(|refused| !refused.is_empty())).await;
         }
-        sleep(REFRESH_INTERVAL).await;
+        self.pause().await;
     }
 
     fn choose_users(&self, found: &UsersByGroup, missed: Option<&MissedUsers>) -> Arc<Directory> {

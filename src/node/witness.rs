@@ -41,7 +41,18 @@ impl Witness {
         is_new
     }
 
-    pub(super) fn forget(&self) {
-        *self.0.lock() = Knowledge::None;
+    pub(super) fn end_waiting(&self) {
+        let mut knowledge = self.0.lock();
+        if matches!(*knowledge, Knowledge::Awaited) {
+            *knowledge = Knowledge::None;
+        }
+    }
+
+    /// Notes that the member may have missed further changes, so that it needs a witness again.
+    pub(super) fn end(&self) {
+        let mut knowledge = self.0.lock();
+        if matches!(*knowledge, Knowledge::Witnessed(_)) {
+            *knowledge = Knowledge::None;
+        }
     }
 }

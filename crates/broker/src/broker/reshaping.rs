@@ -17,7 +17,7 @@ use crate::leader::{Entry, Leadership};
 use crate::metadata::perm;
 use crate::queue::reader::QueueReader;
 use crate::state::{
-    Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, Era, Reshaping, Stage, Topic,
+    Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, Era, NewQueue, Reshaping, Stage, Topic,
 };
 
 /// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,
@@ -116,7 +116,10 @@ impl<C: Connection> Broker<C> {
                 for &(topic, queue_id, end) in ends.clone() {
                     match self.traffic().pulled_offset(&group, topic, queue_id, reader.client.connection.id())
                     {
-                        Some(offset) => reader.is_behind |= offset < end.cast_signed(),
+                        Some(offset) => {
+                            reader.is_behind |=
+                                offset < end.cast_signed() || self.skips_new_queue(&reader, topic, queue_id)
+                        }
                         None if subscribed.contains(topic) => reader.is_behind = true,
                         None => drop(reader.unseen.insert((topic.to_owned(), queue_id))),
                     }
@@ -125,6 +128,16 @@ impl<C: Connection> Broker<C> {
             }
         }
         readers
+    }
+
+    /// Returns true if a consumer still has to be sent to the start of a queue that is new to it.
+    fn skips_new_queue(&self, reader: &BroadcastReader<C>, topic: &str, queue_id: u32) -> bool {
+        let state = self.replica.state();
+        let name =
+            BroadcasterKey { group: &reader.group, topic: Some(topic), client_id: &reader.client.id }.name();
+        let queue = NewQueue { name, queue_id, connection: reader.client.connection.id() };
+        !state.broadcast_pulls.has_begun(&queue)
+            && state.broadcasters.get(&queue.name).is_some_and(|known| known.is_new_queue(queue_id))
     }
 
     /// Lets consumer groups begin a topic at its first messages, unless they have begun it. A consumer that finds no offset

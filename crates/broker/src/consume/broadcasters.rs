@@ -1,11 +1,12 @@
 //! [`Roster`]: keeps the table of broadcasting consumers in step with the consumers that run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_raft::{Change, Purpose};
 
-use crate::clients::{ClientRegistry, Connection, ConsumeType};
+use crate::clients::{ClientRegistry, Connection, ConsumeType, SubscriptionLookup};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::replica::Replica;
@@ -24,24 +25,20 @@ pub(crate) struct Roster<'a, C: Connection> {
 }
 
 impl<C: Connection> Roster<'_, C> {
-    /// Returns the names of the entries that the running consumers need, each with the number of queues of its topic.
-    fn running(&self) -> BTreeMap<String, u32> {
-        let mut names = BTreeMap::new();
+    /// Returns the names of the entries that the heartbeats of the running consumers call for.
+    fn running(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
         for (group, kind) in self.clients.broadcasting_groups() {
             if !self.replica.state().groups.has(&group) {
                 continue;
             }
             for (party, ids) in self.clients.parties(&group) {
                 let assigns = kind == ConsumeType::Actively && party.topics().next().is_none();
-                let with_queues =
-                    |topic| Some((Some(topic), self.replica.topic_or_light_queue(topic).ok()?.read_queues));
-                for (topic, queues) in
-                    party.topics().filter_map(with_queues).chain(assigns.then_some((None, 0)))
-                {
+                let existing =
+                    party.topics().filter(|topic| self.replica.topic_or_light_queue(topic).is_ok());
+                for topic in existing.map(Some).chain(assigns.then_some(None)) {
                     names.extend(
-                        ids.iter().map(|id| {
-                            (BroadcasterKey { group: &group, topic, client_id: id }.name(), queues)
-                        }),
+                        ids.iter().map(|client_id| BroadcasterKey { group: &group, topic, client_id }.name()),
                     );
                 }
             }
@@ -49,9 +46,11 @@ impl<C: Connection> Roster<'_, C> {
         names
     }
 
-    fn new_entry(&self, name: String, first_queues: u32) -> Broadcaster {
+    fn addition(&self, name: String, first_queues: u32) -> NamedCommand<Broadcaster> {
         let since = self.replica.store().max_physical_offset();
-        Broadcaster { name, since, stopped_ms: None, first_queues, begun_queues: BTreeSet::new() }
+        let value =
+            Broadcaster { name, since, stopped_ms: None, first_queues, begun_queues: BTreeSet::new() };
+        NamedCommand::Add { value, max: ENTRIES_MAX as u32 }
     }
 
     /// Enters consumers that another broker group knows. All queues of their topic on this broker group are new to them.
@@ -64,27 +63,32 @@ impl<C: Connection> Roster<'_, C> {
             .into_iter()
             .map(BroadcasterKey::name)
             .filter(|name| !self.replica.state().broadcasters.has(name));
-        let add = |name| NamedCommand::Add { value: self.new_entry(name, 0), max: ENTRIES_MAX as u32 };
-        let commands = missing.map(add).collect();
+        let commands = missing.map(|name| self.addition(name, 0)).collect();
         write(leadership, commands).await
     }
 
-    /// Stores which new queues the consumers have begun.
+    /// Stores the new queues in which consumers have saved an offset, and forgets those whose consumers have left before that.
     pub(crate) async fn enter_begun_queues(&self, leadership: &Leadership) -> Result<(), Error> {
         let state = self.replica.state();
-        let begun = state.begun_queues.0.lock().clone();
         let mut changed = BTreeMap::new();
-        for (name, queue_id) in &begun {
-            if let Some(known) = state.broadcasters.get(name) {
-                changed
-                    .entry(name)
-                    .or_insert_with(|| Broadcaster::clone(&known))
-                    .begun_queues
-                    .insert(*queue_id);
+        let mut finished = Vec::new();
+        for (queue, is_saved) in state.broadcast_pulls.begun() {
+            let is_connected = |known: &Arc<Broadcaster>| {
+                self.clients.client_id(known.key().group, queue.connection).is_some()
+            };
+            match state.broadcasters.get(&queue.name).filter(is_connected) {
+                Some(_) if !is_saved => continue,
+                Some(known) => {
+                    let entry =
+                        changed.entry(queue.name.clone()).or_insert_with(|| Broadcaster::clone(&known));
+                    entry.begun_queues.insert(queue.queue_id);
+                }
+                None => {}
             }
+            finished.push(queue);
         }
         write(leadership, changed.into_values().map(NamedCommand::Put).collect()).await?;
-        state.begun_queues.0.lock().retain(|queue| !begun.contains(queue));
+        finished.iter().for_each(|queue| state.broadcast_pulls.forget(queue));
         Ok(())
     }
 
@@ -93,18 +97,20 @@ impl<C: Connection> Roster<'_, C> {
         let table = &self.replica.state().broadcasters;
         let mut commands = Vec::new();
         let mut count = table.count();
-        for (name, queues) in self.running() {
+        let mut names = self.running();
+        names.append(&mut self.replica.state().broadcast_pulls.take_assigned());
+        for name in names {
             match table.get(&name) {
                 Some(known) if known.stopped_ms.is_none() => {}
                 Some(known) => commands
                     .push(NamedCommand::Put(Broadcaster { stopped_ms: None, ..Broadcaster::clone(&known) })),
                 None => {
                     count += 1;
-                    let value = self.new_entry(name, queues);
-                    commands.extend(
-                        (count <= ENTRIES_MAX)
-                            .then_some(NamedCommand::Add { value, max: ENTRIES_MAX as u32 }),
-                    );
+                    let topic = BroadcasterKey::of_name(&name)
+                        .topic
+                        .and_then(|topic| self.replica.topic_or_light_queue(topic).ok());
+                    let queues = topic.map_or(0, |topic| topic.read_queues);
+                    commands.extend((count <= ENTRIES_MAX).then(|| self.addition(name, queues)));
                 }
             }
         }
@@ -125,7 +131,10 @@ impl<C: Connection> Roster<'_, C> {
         let is_old =
             |stopped_ms: i64| now_ms.saturating_sub(stopped_ms) > STOPPED_TIME_MAX.as_millis() as i64;
         let command = |known: Broadcaster| {
-            if !state.groups.has(known.key().group) || known.stopped_ms.is_some_and(is_old) {
+            // The entry that a consumer with assigned queues has for a topic goes with the consumer's main entry.
+            let main = state.broadcasters.get(&known.key().assigning_name());
+            let stopped_ms = main.map_or(known.stopped_ms, |main| main.stopped_ms);
+            if !state.groups.has(known.key().group) || stopped_ms.is_some_and(is_old) {
                 return Some(NamedCommand::Delete { name: known.name });
             }
             known
@@ -156,9 +165,10 @@ impl<C: Connection> Roster<'_, C> {
     fn stopped(&self) -> Vec<Broadcaster> {
         let running = self.running();
         let all = self.replica.state().broadcasters.all().into_iter();
-        all.filter(|known| !running.contains_key(&known.name))
-            .map(|known| Broadcaster::clone(&known))
-            .collect()
+        let is_running = |known: &Broadcaster| {
+            running.contains(&known.name) || running.contains(&known.key().assigning_name())
+        };
+        all.filter(|known| !is_running(known)).map(Arc::unwrap_or_clone).collect()
     }
 }
 

@@ -198,8 +198,8 @@ pub(super) async fn check_deletion(
     };
     if state.groups.has(base) && (family.is_some() || retries.read(has_retries).await?) {
         return refusal(format!(
-            "the lane {name} is still handing its messages and retries back: try again when the consumers of {base} have \
-             caught up, or look at `raftmq group show {name}`"
+            "the lane {name} is still handing its messages back: try again when that lane has no lag and no waiting retries, \
+             and {base} has consumed the messages from before the lane's end"
         ));
     }
     Ok(())

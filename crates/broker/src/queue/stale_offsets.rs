@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::kind::QueueKind;
 use super::reader::QueueReader;
 use crate::replica::Replica;
-use crate::state::{BroadcasterKey, OffsetHolder};
+use crate::state::{BroadcasterKey, NewQueue, OffsetHolder, State};
 
 /// The place of a consumer group in one queue.
 pub(crate) struct GroupPlace<'a> {
@@ -69,21 +69,33 @@ impl GroupPlace<'_> {
 
     /// Returns the offset at which a broadcasting consumer has to go on in a queue that was added after it had begun the topic.
     /// By default, the consumer would start at the end of that queue. Only the leader notes that the consumer has begun.
-    pub(crate) fn restart_in_new_queue(&self, client_id: &str, offset: u64, is_leader: bool) -> Option<u64> {
-        let state = self.replica.state();
-        let queue =
-            (BroadcasterKey { group: self.group, topic: Some(self.topic), client_id }.name(), self.queue_id);
-        // The steward removes a queue from this set only after the table has it, so the set is read first.
-        if state.begun_queues.0.lock().contains(&queue)
-            || !state.broadcasters.get(&queue.0)?.is_new_queue(self.queue_id)
-        {
+    pub(crate) fn restart_in_new_queue(
+        &self,
+        connection: u64,
+        client_id: &str,
+        offset: u64,
+        is_leader: bool,
+    ) -> Option<u64> {
+        let State { broadcasters, broadcast_pulls, .. } = self.replica.state();
+        let key = BroadcasterKey { group: self.group, topic: Some(self.topic), client_id };
+        let queue = NewQueue { name: key.name(), queue_id: self.queue_id, connection };
+        let Some(known) = broadcasters.get(&queue.name) else {
+            if is_leader && broadcasters.has(&key.assigning_name()) {
+                broadcast_pulls.note_assigned(queue.name);
+            }
             return None;
+        };
+        let start = known.is_new_queue(self.queue_id).then(|| self.stored().start)?;
+        if offset > start {
+            // The steward may just have moved the queue into the table.
+            let is_new = !broadcast_pulls.advance(&queue)
+                && broadcasters.get(&queue.name)?.is_new_queue(self.queue_id);
+            return is_new.then_some(start);
         }
-        let start = self.stored().start;
-        if offset <= start && is_leader {
-            state.begun_queues.0.lock().insert(queue);
+        if is_leader {
+            broadcast_pulls.begin(queue);
         }
-        (offset > start).then_some(start)
+        None
     }
 
     /// Returns the offset for a pull from beyond the end, if an earlier queue with this name was deleted.

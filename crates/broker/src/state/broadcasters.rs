@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use parking_lot::Mutex;
 use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +21,18 @@ pub struct BroadcasterKey<'a> {
     pub client_id: &'a str,
 }
 
-impl BroadcasterKey<'_> {
+impl<'a> BroadcasterKey<'a> {
+    pub(crate) fn of_name(name: &'a str) -> Self {
+        let (group, rest) = name.split_once(SEPARATOR).unwrap_or_default();
+        let (topic, client_id) = rest.split_once(SEPARATOR).unwrap_or_default();
+        Self { group, topic: Some(topic).filter(|topic| !topic.is_empty()), client_id }
+    }
+
+    /// Returns the name of the entry which says that the application assigns queues to this consumer.
+    pub(crate) fn assigning_name(self) -> String {
+        Self { topic: None, ..self }.name()
+    }
+
     pub(crate) fn name(self) -> String {
         format!("{}{SEPARATOR}{}{SEPARATOR}{}", self.group, self.topic.unwrap_or_default(), self.client_id)
     }
@@ -38,7 +48,7 @@ pub struct Broadcaster {
     pub(crate) stopped_ms: Option<i64>,
     /// The topic had this many queues on this broker group when the consumer chose its place in the topic.
     pub(crate) first_queues: u32,
-    /// The later queues that the consumer has begun at their first messages.
+    /// The later queues that the consumer has begun at their first messages, and in which it has saved an offset.
     pub(crate) begun_queues: BTreeSet<u32>,
 }
 
@@ -49,9 +59,7 @@ impl Broadcaster {
     }
 
     pub fn key(&self) -> BroadcasterKey<'_> {
-        let (group, rest) = self.name.split_once(SEPARATOR).unwrap_or_default();
-        let (topic, client_id) = rest.split_once(SEPARATOR).unwrap_or_default();
-        BroadcasterKey { group, topic: Some(topic).filter(|topic| !topic.is_empty()), client_id }
+        BroadcasterKey::of_name(&self.name)
     }
 }
 
@@ -70,13 +78,7 @@ pub type Broadcasters = NamedTable<Broadcaster>;
 impl Broadcasters {
     /// Returns true if a consumer may have read a topic before a physical offset.
     pub(crate) fn has_read_before(&self, key: BroadcasterKey<'_>, physical_offset: u64) -> bool {
-        let mut known =
-            [key, BroadcasterKey { topic: None, ..key }].into_iter().filter_map(|key| self.get(&key.name()));
+        let mut known = [key.name(), key.assigning_name()].into_iter().filter_map(|name| self.get(&name));
         known.any(|known| known.since < physical_offset)
     }
 }
-
-/// The new queues that consumers have begun at this leader, and that the table does not have yet. Each is the name of an entry
-/// with a queue id.
-#[derive(Debug, Default)]
-pub(crate) struct BegunQueues(pub(crate) Mutex<BTreeSet<(String, u32)>>);

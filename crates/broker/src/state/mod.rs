@@ -46,6 +46,7 @@
 mod applied_reset;
 mod archived;
 mod barriers;
+mod broadcast_pulls;
 mod broadcasters;
 mod by_queue;
 mod carried;
@@ -105,7 +106,7 @@ pub use archived::Archived;
 pub(crate) use archived::{ARCHIVE_FEATURE_LEVEL, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
 pub(crate) use barriers::NEVER;
 pub use barriers::{Barrier, BarrierCommand, Barriers, Era, Reshaping, Stage};
-pub(crate) use broadcasters::BegunQueues;
+pub(crate) use broadcast_pulls::{BroadcastPulls, NewQueue};
 pub use broadcasters::{Broadcaster, BroadcasterKey, Broadcasters};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
 pub use carried::{Carried, CarryCommand, Parcel, QueueName};
@@ -201,7 +202,7 @@ pub struct State {
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
     pub broadcasters: Arc<Broadcasters>,
-    pub(crate) begun_queues: Arc<BegunQueues>,
+    pub(crate) broadcast_pulls: Arc<BroadcastPulls>,
 }
 
 impl Default for State {
@@ -227,7 +228,7 @@ impl Default for State {
             deployments: Arc::default(),
             lanes: Arc::default(),
             broadcasters: Arc::default(),
-            begun_queues: Arc::default(),
+            broadcast_pulls: Arc::default(),
             archived,
             recalls,
             carried,

@@ -327,8 +327,13 @@ async fn broadcasting_consumer_of_another_broker_group_begins_a_queue_at_its_sta
     client.call_ok(put_group_with_reader("G", 0)).await;
     let key = raftmq_broker::state::BroadcasterKey { group: "G", topic: Some("T"), client_id: "known" };
     f.broker.context.broker.adopt_broadcasters(vec![key]).await.unwrap();
-    let version = f.state.broadcasters.version();
     client.call_ok(create_topic_request()).await;
+    // A consumer that stops before it gets a message has saved no offset.
+    assert_eq!(
+        broadcaster(&f, "known").await.call_for_code(pull("T", 0, 0, "*")).await,
+        response::PULL_NOT_FOUND
+    );
+    let version = f.state.broadcasters.version();
     send_and_get_offset(&mut client, "new").await;
     assert_eq!(max_offset(&mut client).await, 1);
     let from_end = || pull("T", 1, 0, "*");
@@ -345,6 +350,25 @@ async fn broadcasting_consumer_of_another_broker_group_begins_a_queue_at_its_sta
             "{id}"
         );
     }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcasting_consumer_with_assigned_queues_is_remembered_for_the_topics_that_it_pulls() {
+    let f = Fixture::start().await;
+    let mut assigned = f.client().await;
+    assigned.call_ok(put_group_with_reader("G", 0)).await;
+    assigned.call_ok(create_topic_request()).await;
+    let data = ConsumerData {
+        message_model: raftmq_remoting::body::MessageModel::Broadcasting,
+        consume_type: raftmq_remoting::body::ConsumeType::Actively,
+        ..consumer("G", &[])
+    };
+    assigned.call_ok(heartbeat("assigned", data)).await;
+    f.wait_until(|f| f.state.broadcasters.count() == 1).await;
+    assigned.call(pull("T", 0, 0, "*")).await;
+    f.wait_until(|f| f.state.broadcasters.all().iter().any(|known| known.key().topic == Some("T"))).await;
+    assert!(f.broker.context.broker.forget_stopped_broadcasters("G").await.unwrap().is_empty());
     f.stop().await;
 }
 

@@ -200,7 +200,7 @@ pub struct DiscardDeferred {
     pub topic: Option<String>,
 }
 
-/// Give up the broadcasting consumers of a consumer group that have stopped, so that removing queues does not wait for them
+/// Give up the broadcasting consumers of a consumer group that have stopped. Removing queues then does not wait for them, and they count as new consumers if they return
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetStopped {

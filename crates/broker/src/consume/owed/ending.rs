@@ -195,7 +195,11 @@ impl Retries {
     pub fn count_sent_back(&self, Pair { group, topic }: Pair<'_>) -> Result<u64, Error> {
         let mut count = self.count_waiting(group, Some(topic))?;
         for queue in self.queues_of(group, &retry_topic(group)) {
-            self.due_retries_of(&queue, topic).try_for_each(|due| due.map(|_| count += 1))?;
+            let deferred = self.replica.state().deferred.get(group, &queue.topic, queue.queue_id);
+            let unread = self.unread(&queue);
+            let offsets =
+                deferred.iter().flat_map(|offsets| offsets.within(0..unread.start)).chain(unread.clone());
+            self.retries_of(&queue, topic, offsets).try_for_each(|due| due.map(|_| count += 1))?;
         }
         Ok(count)
     }

@@ -443,9 +443,9 @@ impl PullService {
         let place = self.place_of(valid_pull);
         let client_id = self.validator.gate.subscriptions.client_id(place.group, connection)?;
         let offset = valid_pull.offset.try_into().ok()?;
-        place
-            .restart_of_broadcaster(connection, &client_id, offset)
-            .or_else(|| place.restart_in_new_queue(&client_id, offset, reader == ReadRole::Leader))
+        place.restart_of_broadcaster(connection, &client_id, offset).or_else(|| {
+            place.restart_in_new_queue(connection, &client_id, offset, reader == ReadRole::Leader)
+        })
     }
 
     /// If an operator has reset the group's offset and the client has not been told yet, returns an `OffsetReset` result with the

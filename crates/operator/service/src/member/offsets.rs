@@ -122,6 +122,7 @@ impl LocalMember {
         }
         let mut effect = Reset::default();
         let mut deferred = 0;
+        let is_lane = self.state().groups.get(&reset.group).is_some_and(|group| group.lane().is_some());
         let queues = (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue));
         let targets = queues.clone().map(|id| self.broker().resets().target_offset(&topic.name, id, target));
         for (queue, after) in queues.zip(read_all(targets).map_err(problem_of)?) {
@@ -131,7 +132,18 @@ impl LocalMember {
                 .max_offset
                 .saturating_sub(after)
                 .saturating_sub(backlog.lag() - backlog.deferred() - skipped);
-            effect.skipped += skipped;
+            effect.skipped += match is_lane {
+                // The lag of a lane includes the messages of its base group.
+                true => {
+                    let unread = backlog.next..after.min(backlog.max_offset);
+                    let own = self
+                        .broker()
+                        .count_of_lane(&reset.group, &topic.name, queue, unread)
+                        .map_err(unreadable)?;
+                    backlog.lag_below(after.min(backlog.next)) + own
+                }
+                false => skipped,
+            };
             deferred += backlog.deferred();
             let lag_after = backlog.max_offset.saturating_sub(after);
             effect.queues.push(QueueReset {

@@ -1,4 +1,4 @@
-//! Finds a *witness* for a member that has just started. The files of a node do not tell which users were revoked while that
+//! Finds a *witness* for a member that was away. The files of a node do not tell which users were revoked while that
 //! node was down, and only the leader of the home knows all revocations. So a broker group that returns needs that leader.
 //!
 //! A member whose broker group has kept serving needs no more than the word of another member, because the member then accepts no
