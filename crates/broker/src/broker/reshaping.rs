@@ -72,13 +72,24 @@ impl<C: Connection> Broker<C> {
         known
     }
 
+    /// Enters the broadcasting consumers that have started since the steward's last round.
+    ///
+    /// # Errors
+    /// This member is not the leader, the table is full, or the change is not stored.
+    pub async fn remember_broadcasters(&self) -> Result<(), Error> {
+        self.roster().enter_running(&Leadership::current(&self.replica)?).await
+    }
+
+    fn roster(&self) -> Roster<'_, C> {
+        Roster { replica: &self.replica, clients: &self.clients }
+    }
+
     /// Lets this broker group keep a topic's queues for broadcasting consumers that another broker group has seen.
     ///
     /// # Errors
     /// This member is not the leader, or the change is not stored.
     pub async fn adopt_broadcasters(&self, keys: Vec<BroadcasterKey<'_>>) -> Result<(), Error> {
-        let roster = Roster { replica: &self.replica, clients: &self.clients };
-        roster.adopt(&Leadership::current(&self.replica)?, keys).await
+        self.roster().adopt(&Leadership::current(&self.replica)?, keys).await
     }
 
     /// Forgets the broadcasting consumers of a consumer group that do not run, and returns their client ids.
@@ -86,8 +97,7 @@ impl<C: Connection> Broker<C> {
     /// # Errors
     /// This member is not the leader, or the change is not stored.
     pub async fn forget_stopped_broadcasters(&self, group: &str) -> Result<BTreeSet<String>, Error> {
-        let roster = Roster { replica: &self.replica, clients: &self.clients };
-        roster.forget_stopped(&Leadership::current(&self.replica)?, group).await
+        self.roster().forget_stopped(&Leadership::current(&self.replica)?, group).await
     }
 
     /// Returns the connected broadcasting consumers that may read those queues of these topics which take no more sends.

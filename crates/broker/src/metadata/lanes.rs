@@ -196,10 +196,15 @@ pub(super) async fn check_deletion(
             queues.map(|queue| Backlog::replicated(replica, &lane_name, &queue.topic, queue.queue_id).lag());
         Ok(lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
     };
-    if state.groups.has(base) && (family.is_some() || retries.read(has_retries).await?) {
+    if state.groups.has(base) && retries.read(has_retries).await? {
         return refusal(format!(
-            "the lane {name} is still handing its messages back: try again when that lane has no lag and no waiting retries, \
-             and {base} has consumed the messages from before the lane's end"
+            "the lane {name} is still handing its messages and retries back to {base}: look at `raftmq group show {name}`"
+        ));
+    }
+    if state.groups.has(base) && family.is_some() {
+        return refusal(format!(
+            "{base} or one of its other lanes has not consumed the messages from before the end of the lane {name}: try again \
+             when they have caught up"
         ));
     }
     Ok(())

@@ -341,6 +341,8 @@ async fn broadcasting_consumer_of_another_broker_group_begins_a_queue_at_its_sta
     assert_eq!(moved_to(&known.call(from_end()).await), 0);
     assert_eq!(pull_from_start(&mut known).await.len(), 1);
     assert_eq!(known.call_for_code(from_end()).await, response::PULL_NOT_FOUND);
+    // The leader gives the consumer time to save its offset.
+    tokio::time::sleep(Duration::from_secs(12)).await;
     f.wait_until(|f| f.state.broadcasters.version() > version).await;
     let f = f.restart().await;
     for id in ["known", "fresh"] {

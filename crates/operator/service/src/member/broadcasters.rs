@@ -22,6 +22,8 @@ impl LocalMember {
     ) -> Result<Option<Laggard>, Problem> {
         let leadership = self.leadership()?;
         let running = self.server.broadcaster_progress(topics).await;
+        // A consumer that is found lagging may stop a moment later.
+        self.broker().remember_broadcasters().await.map_err(problem_of)?;
         if let Some((name, _)) = running.iter().find(|(_, has_finished)| !**has_finished) {
             return Ok(Some(Laggard::Broadcaster {
                 group: name.group.clone(),
