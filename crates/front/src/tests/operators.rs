@@ -39,7 +39,7 @@ impl Client {
     /// Registers this client as a consumer of group `G`.
     async fn join(&mut self, id: &str) {
         self.write([heartbeat_of(id)]).await;
-        while !self.read().await.unwrap().is_response() {}
+        self.read_answer().await;
     }
 }
 
@@ -119,7 +119,7 @@ async fn consumer_reply_is_forwarded_unchanged() {
     consumer.write([running_info_request("true")]).await;
     let request = consumer.next_request().await;
     consumer.reply(&Command::response_to(&request, 0).with_body("me")).await;
-    assert_eq!(&consumer.read().await.unwrap().body[..], b"me");
+    assert_eq!(&consumer.read_answer().await.body[..], b"me");
 
     // When the consumer disconnects, the operator's request fails at once and not at its timeout.
     operator.write([running_info_request("true")]).await;
@@ -368,7 +368,7 @@ async fn offset_reset_reaches_held_pulls() {
     f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
     let one = |offset| ResetOffsetHeader { queue_id: 0, offset, ..reset_header(0, true) };
     operator.call_ok(reset_request(&one(1))).await;
-    let reset_reply = consumer.read().await.unwrap();
+    let reset_reply = consumer.read_answer().await;
     let next = PullResponse::decode(&reset_reply).unwrap().next_begin_offset;
     assert_eq!((reset_reply.code, reset_reply.remark.as_deref(), next), (21, Some("OFFSET_RESET"), 1));
     let ignored = commit_offset(&mut consumer, "0", "5").await;
@@ -383,7 +383,7 @@ async fn offset_reset_reaches_held_pulls() {
     f.wait_until(|f| f.broker.stats().held_pulls == 1).await;
     operator.call_ok(reset_request(&reset_header(-1, true))).await;
     operator.call_ok(send("T", "5")).await;
-    let found = consumer.read().await.unwrap();
+    let found = consumer.read_answer().await;
     assert_eq!((found.code, message_bodies(&found.body)), (0, vec![b"5".to_vec()]));
     commit_offset(&mut consumer, "0", "6").await;
     assert_eq!(f.state.offsets.get("G", "T", 0), Some(6));
