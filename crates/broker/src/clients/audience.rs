@@ -29,6 +29,9 @@ impl Audience {
 pub trait SubscriptionLookup: Send + Sync {
     /// Returns the audience of a consumer group for the member on a connection; `None` if the group has no members.
     fn audience(&self, group: &str, connection: Option<u64>) -> Option<Audience>;
+    /// Returns true if the consumers of a consumer group share its messages and subscribe alike, or if it has none. This
+    /// costs much less than [`Self::audience`].
+    fn is_unanimous(&self, group: &str) -> bool;
     /// Returns the subscriptions of a member that has this version of its subscription to a topic, or else those of the
     /// member with the newest version.
     fn subscriber(&self, group: &str, topic: &str, version: i64) -> Option<MemberSubscriptions>;
@@ -45,6 +48,12 @@ impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
             settings: group.consume_settings,
             parties: group.running.clone(),
             own: member.and_then(|member| member.subscriptions.clone()),
+        })
+    }
+
+    fn is_unanimous(&self, group: &str) -> bool {
+        self.tables.lock().consumers.get(group).is_none_or(|group| {
+            group.running.len() <= 1 && group.consume_settings.model != MessageModel::Broadcasting
         })
     }
 

@@ -69,10 +69,19 @@ impl Gate {
 
     /// Returns true if the consumers of a consumer group disagree, or have just done so.
     pub(crate) fn is_contested(&self, group: &str, audience: &Audience) -> bool {
+        audience.parties.len() > 1 || self.has_recorded_filters(group)
+    }
+
+    fn has_recorded_filters(&self, group: &str) -> bool {
         let deployments = &self.replica.state().deployments;
-        audience.parties.len() > 1
-            || deployments.version() > 0
-                && deployments.get(group).is_some_and(|known| !known.filters.is_empty())
+        deployments.version() > 0 && deployments.get(group).is_some_and(|known| !known.filters.is_empty())
+    }
+
+    /// Returns true if the other consumers cannot affect a pull that brings its own filter. The sieve of such a pull is empty.
+    pub(crate) fn is_independent(&self, group: &str, topic: &str) -> bool {
+        !is_retry_queue_of(group, topic)
+            && self.subscriptions.is_unanimous(group)
+            && !self.has_recorded_filters(group)
     }
 
     /// Returns true if a consumer pulls a queue in order. Such a consumer has a lock.
@@ -81,11 +90,11 @@ impl Gate {
             || self.replica.state().locks.locked_until_ms(&group.name, topic, queue_id).is_some()
     }
 
-    pub(crate) fn sieve_of_pull(&self, reading: Reading<'_>, audience: Option<&Audience>) -> Sieve {
+    pub(crate) fn sieve_of_pull(&self, reading: Reading<'_>, audience: &Audience) -> Sieve {
         let name = &reading.group.name;
-        let Some(audience) = audience.filter(|audience| !audience.is_broadcasting()) else {
+        if audience.is_broadcasting() {
             return Sieve::default();
-        };
+        }
         let own = audience.own.as_ref().map(|own| &own.shared);
         if is_retry_queue_of(name, reading.topic) {
             // A consumer that does not subscribe to its retries reads this queue like any other.

@@ -6,10 +6,12 @@
 //! lookup. Another task then takes out the due requests in small batches, in the order of the offsets that they wait for.
 //! Requests that wait for later offsets or other queues cost nothing.
 
-use raftmq_world::hash::{HashMap, HashSet};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use raftmq_world::hash::HashMap;
+
+use super::id_map::{IdMap, IdSet};
 use crate::limits::Limits;
 
 /// The conditions under which a held request becomes due.
@@ -31,12 +33,12 @@ pub(super) struct HoldTableFull;
 
 /// Long-polling requests that wait for messages, indexed by queue, connection and deadline.
 pub(super) struct HoldTable<T> {
-    entries: HashMap<u64, HeldRequest<T>>,
+    entries: IdMap<HeldRequest<T>>,
     by_topic: HashMap<Arc<str>, HashMap<u32, HeldRequestsOfQueue>>,
     /// Queues with due requests, in the order in which they were marked. The requests of a marked queue may have been taken
     /// out meanwhile.
     marked: VecDeque<(Arc<str>, u32)>,
-    by_connection: HashMap<u64, HashSet<u64>>,
+    by_connection: IdMap<IdSet>,
     /// Pairs of deadline and request id.
     by_deadline: BTreeSet<(u64, u64)>,
     next_id: u64,
@@ -73,10 +75,10 @@ impl HeldRequestsOfQueue {
 impl<T> HoldTable<T> {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
-            entries: HashMap::default(),
+            entries: IdMap::default(),
             by_topic: HashMap::default(),
             marked: VecDeque::new(),
-            by_connection: HashMap::default(),
+            by_connection: IdMap::default(),
             by_deadline: BTreeSet::new(),
             next_id: 0,
             max: limits.held_pulls,
@@ -91,7 +93,7 @@ impl<T> HoldTable<T> {
     /// Holds a request and returns its id. If the table or the request's connection is at its limit, the request is handed back
     /// in the error.
     pub(super) fn hold(&mut self, key: &HoldKey<'_>, held: T) -> Result<u64, (HoldTableFull, T)> {
-        let of_connection = self.by_connection.get(&key.connection).map_or(0, HashSet::len);
+        let of_connection = self.by_connection.get(&key.connection).map_or(0, IdSet::len);
         let is_full = |held: usize, max: usize| held >= max.saturating_add(key.extra_capacity);
         if is_full(self.entries.len(), self.max) || is_full(of_connection, self.max_per_connection) {
             return Err((HoldTableFull, held));

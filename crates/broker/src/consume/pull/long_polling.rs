@@ -501,7 +501,11 @@ impl PullService {
         {
             found.next_offset = offset.cast_signed();
         }
-        Ok(ScanResult { elapsed: started.elapsed(), ..found })
+        // Only the time of a search that has found messages is counted.
+        if found.status == PullStatus::Found {
+            found.elapsed = started.elapsed();
+        }
+        Ok(found)
     }
 
     /// Returns the physical offset from which a pull has to wait.

@@ -12,6 +12,7 @@
 mod cold_read;
 mod disk_reads;
 mod holds;
+mod id_map;
 mod long_polling;
 mod request;
 mod scan;

@@ -178,7 +178,11 @@ impl PullValidator {
 
     pub(super) fn validate(&self, pull: &PullRequest<'_>) -> Result<ValidPull, Error> {
         let group = pull.group.clone();
-        let mut audience = self.gate.subscriptions.audience(&group.name, Some(pull.connection));
+        let version = match pull.filter {
+            PullFilter::Subscription { version } => Some(version),
+            PullFilter::Expression { .. } => None,
+        };
+        let mut audience = self.audience_of(&group.name, pull.topic, pull.connection, version);
         let (topic, queue_id, filter) =
             self.check_permissions(&group, pull.topic, pull.queue_id, || match pull.filter {
                 PullFilter::Subscription { version } => {
@@ -213,10 +217,7 @@ impl PullValidator {
             max_bytes: max_bytes.map_or(PULL_BYTES_MAX, |bytes| bytes.min(PULL_BYTES_MAX)),
             filter,
             denied: pull.denied.clone(),
-            version: match pull.filter {
-                PullFilter::Subscription { version } => Some(version),
-                PullFilter::Expression { .. } => None,
-            },
+            version,
         })
     }
 
@@ -228,7 +229,7 @@ impl PullValidator {
         // The cast cannot overflow, because queue ids have at most 31 bits.
         let name = &valid_pull.topic.name;
         let queue_id = valid_pull.queue_id as i32;
-        let mut audience = self.gate.subscriptions.audience(&group.name, Some(valid_pull.connection));
+        let mut audience = self.audience_of(&group.name, name, valid_pull.connection, valid_pull.version);
         let (topic, _, filter) =
             self.check_permissions(&group, name, queue_id, || match valid_pull.version {
                 Some(version) => self.subscription_filter(&group, name, version, &mut audience),
@@ -240,8 +241,23 @@ impl PullValidator {
         Ok(reader)
     }
 
+    /// Returns the consumers of a pull's consumer group, unless they make no difference to the pull. `version` is that of
+    /// [`ValidPull`].
+    fn audience_of(
+        &self,
+        group: &str,
+        topic: &str,
+        connection: u64,
+        version: Option<i64>,
+    ) -> Option<Audience> {
+        if version.is_none() && self.gate.is_independent(group, topic) {
+            return None;
+        }
+        self.gate.subscriptions.audience(group, Some(connection))
+    }
+
     fn sieve_of(&self, reading: Reading<'_>, audience: Option<&Audience>) -> Option<Box<Sieve>> {
-        Some(self.gate.sieve_of_pull(reading, audience)).filter(|sieve| !sieve.is_empty()).map(Box::new)
+        Some(self.gate.sieve_of_pull(reading, audience?)).filter(|sieve| !sieve.is_empty()).map(Box::new)
     }
 
     /// Checks the permissions, the topic and the queue in the same order as RocketMQ, so that clients get the same error.
