@@ -6,6 +6,7 @@
 use super::plan::PlanSources;
 use super::request::Receive;
 use crate::limits::{POP_MESSAGES_MAX, PUSH_MESSAGES_MAX};
+use crate::state::PopQueue;
 
 /// An answer takes at most this part of a consumer's share of the backlog, so the other consumers keep theirs.
 const SHARE_DIVISOR: u64 = 4;
@@ -20,8 +21,7 @@ pub(super) fn messages_for(sources: &PlanSources, receive: &Receive) -> usize {
     let queues = state.topics.get(topic).map_or(0, |topic| topic.read_queues);
     let waiting_in = |queue_id: u32| {
         let (min, max) = sources.queues.offset_bounds(topic, queue_id);
-        let leased = state.pops.get(group, topic, queue_id).map(|leases| leases.next);
-        let cursor = leased.or_else(|| state.offsets.get(group, topic, queue_id));
+        let cursor = state.pops.cursor(&PopQueue::new(group, topic, queue_id));
         max.saturating_sub(cursor.unwrap_or(max).max(min))
     };
     let backlog = (0..queues).map(waiting_in).sum();

@@ -102,12 +102,13 @@ impl PopService {
     pub async fn receive(&self, mut receive: Receive) -> Result<Option<Popped>, Error> {
         // The messages of children are never carried or retried by a copy.
         receive.is_orderly |= receive.is_lite || self.parts.sources.replica.is_light_queue(&receive.topic);
-        let is_large = receive.is_push() && receive.max_messages > POP_MESSAGES_MAX;
-        check_request(&receive.topic, if is_large { POP_MESSAGES_MAX } else { receive.max_messages })?;
-        check_invisible_time(receive.invisible)?;
-        if is_large {
+        check_topic(&receive.topic)?;
+        if receive.is_push() && receive.max_messages > POP_MESSAGES_MAX {
             receive.max_messages = push_batch::messages_for(&self.parts.sources, &receive);
+        } else {
+            check_message_count(receive.max_messages)?;
         }
+        check_invisible_time(receive.invisible)?;
         self.parts.sources.replica.require_feature_level(POP_FEATURE_LEVEL, "pop consumption").await?;
         let _open = self.parts.inbox.begin_receive(self.receives_max, receive.is_lite)?;
         let group = receive.group.clone();
@@ -320,7 +321,8 @@ impl PopService {
         let sources = &self.parts.sources;
         let state = sources.replica.state();
         let store = sources.replica.store();
-        check_request(topic, max_messages)?;
+        check_topic(topic)?;
+        check_message_count(max_messages)?;
         let settings = sources.replica.popping_group(group, topic)?;
         let config = readable_topic(&sources.replica, &sources.dynamic_config, &settings, topic)?;
         let queues = config.read_queues;
@@ -415,12 +417,16 @@ async fn committed_in_time<T>(outcome: impl Future<Output = Result<T, Error>>) -
     in_time(outcome).await?
 }
 
-fn check_request(topic: &str, max_messages: usize) -> Result<(), Error> {
+fn check_topic(topic: &str) -> Result<(), Error> {
     if is_retry_queue(topic) {
         return Err(Error::InvalidPop(format!(
             "{topic} is a retry topic; a pop of the original topic returns its retries too"
         )));
     }
+    Ok(())
+}
+
+fn check_message_count(max_messages: usize) -> Result<(), Error> {
     if max_messages > POP_MESSAGES_MAX {
         return Err(Error::InvalidPop(format!(
             "a pop returns at most {POP_MESSAGES_MAX} messages, not {max_messages}"

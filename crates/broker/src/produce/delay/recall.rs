@@ -112,9 +112,10 @@ impl DeliveryDriver {
         if is_passed(&recall) {
             return Ok(None);
         }
-        let (passed, waiting): (Vec<_>, Vec<_>) =
-            state.level_recalls.all().into_iter().partition(|known| is_passed(known));
-        if waiting.len() >= LEVEL_RECALLS_MAX {
+        let mut passed = state.level_recalls.all();
+        let count = passed.len();
+        passed.retain(|known| is_passed(known));
+        if count - passed.len() >= LEVEL_RECALLS_MAX {
             return Err(LimitReached::Recalls(LEVEL_RECALLS_MAX).into());
         }
         let removals = passed
