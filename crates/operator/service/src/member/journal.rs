@@ -11,7 +11,7 @@ use raftmq_broker::state::{Journal, JournalCommand, JournalEntry};
 use raftmq_front::UserChangeError;
 use raftmq_raft::GroupId;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::timeout;
 
 use super::local::{LocalMember, problem_of};
 use super::users::problem_of_change;
@@ -22,9 +22,6 @@ use crate::missed_users::MissedUsers;
 /// Changes that are requested at the same time can overtake each other on their way from the home. A change waits for an
 /// earlier one as long as the broker group makes some change within this time.
 const OVERTAKEN_PATIENCE: Duration = Duration::from_secs(1);
-const OVERTAKEN_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A broker group that is further behind than this is catching up, and no change waits for it.
-const OVERTAKEN_CHANGES_MAX: u64 = 256;
 
 /// Returns true if another attempt may have another result.
 fn is_temporary(result: &Result<Value, Problem>) -> bool {
@@ -138,17 +135,12 @@ impl LocalMember {
     }
 
     async fn wait_for_revision(&self, revision: u64) {
-        let mut last_seen = None;
-        let mut deadline = Instant::now();
-        while let Ok(Some(followed)) = self.followed_revision()
-            && (1..=OVERTAKEN_CHANGES_MAX).contains(&revision.saturating_sub(followed))
-        {
-            if last_seen.replace(followed) != Some(followed) {
-                deadline = Instant::now() + OVERTAKEN_PATIENCE;
-            } else if Instant::now() >= deadline {
+        loop {
+            let progress = self.lasting.journal_followed.notified();
+            let is_behind = matches!(self.followed_revision(), Ok(Some(followed)) if followed < revision);
+            if !is_behind || timeout(OVERTAKEN_PATIENCE, progress).await.is_err() {
                 return;
             }
-            sleep(OVERTAKEN_POLL_INTERVAL).await;
         }
     }
 
@@ -180,6 +172,7 @@ impl LocalMember {
         {
             tracing::debug!(%problem, "the home will repeat a change whose revision is not recorded");
         }
+        self.lasting.journal_followed.notify_waiters();
         result
     }
 

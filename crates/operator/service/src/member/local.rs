@@ -16,7 +16,7 @@ use raftmq_broker::state::{Journal, State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
 use raftmq_front::{BrokerServer, Refusal, RefusalReason};
 use raftmq_raft::{DesiredRole, GroupStatus, LowLevelCause, MissingFeatureLevel};
-use tokio::sync::{Mutex as AsyncMutex, Semaphore};
+use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore};
 
 use crate::history::History;
 use crate::node::NodeParts;
@@ -35,6 +35,8 @@ pub(super) struct LastingParts {
     pub(super) resend_lock: AsyncMutex<()>,
     /// The changes of the journal are made one at a time.
     pub(super) journal_turn: AsyncMutex<()>,
+    /// Wakes the changes that wait for an earlier change of the journal.
+    pub(super) journal_followed: Notify,
     /// The broker groups that have missed changes of the journal, as this node last saw them while it led the home.
     pub(super) behind: Mutex<Vec<String>>,
 }
