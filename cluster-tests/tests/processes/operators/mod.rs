@@ -6,12 +6,14 @@
 //! | `schema` | no tests: checks JSON against the OpenAPI description |
 //! | `commands` | the output of every command |
 //! | `http_api` | every operation, errors, pages of lists, failures of members |
+//! | `keys` | waiting messages that share a key |
 //! | `lite_topics` | the commands for lite topics, light queues and priorities |
 //! | `on_call` | timelines, the consumers of queues, sorted lists, the search in bodies |
 //! | `pages` | pages and forms without a browser |
 
 mod commands;
 mod http_api;
+mod keys;
 mod lite_topics;
 mod on_call;
 mod pages;

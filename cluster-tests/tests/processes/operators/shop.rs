@@ -147,11 +147,29 @@ impl Shop {
         answer
     }
 
-    /// Stores a message, and returns its physical offset. `properties` has the form `NAME=VALUE;NAME=VALUE;`.
-    pub(super) fn send(&mut self, topic: &str, sys_flag: i32, properties: &str, body: &str) -> u64 {
+    /// Sends many requests to broker-a, several at a time, and requires that all of them succeed.
+    pub(super) fn call_all(&self, code: i32, requests: &[Value]) {
+        let mut stream = self.clients[0].try_clone().unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut input = Default::default();
+        for part in requests.chunks(200) {
+            let frames = part.iter().flat_map(|fields| encode_request(code, fields, b"body"));
+            stream.write_all(&Vec::from_iter(frames)).unwrap();
+            let answers = std::iter::repeat_with(|| receive_reply(&mut stream, &mut input).unwrap());
+            let answers = answers.filter(|answer| answer.code != request::NOTIFY_CONSUMER_IDS_CHANGED);
+            answers.take(part.len()).for_each(|answer| assert_eq!(answer.code, 0, "{:?}", answer.remark));
+        }
+    }
+
+    pub(super) fn send_fields(topic: &str, sys_flag: i32, properties: &str) -> Value {
         let properties: String =
             properties.split_terminator(';').map(|pair| pair.replacen('=', "\u{1}", 1) + "\u{2}").collect();
-        let fields = json!({ "a": "shop", "b": topic, "c": "TBW102", "d": "1", "e": "0", "f": sys_flag.to_string(), "g": "1000", "h": "0", "i": properties });
+        json!({ "a": "shop", "b": topic, "c": "TBW102", "d": "1", "e": "0", "f": sys_flag.to_string(), "g": "1000", "h": "0", "i": properties })
+    }
+
+    /// Stores a message, and returns its physical offset. `properties` has the form `NAME=VALUE;NAME=VALUE;`.
+    pub(super) fn send(&mut self, topic: &str, sys_flag: i32, properties: &str, body: &str) -> u64 {
+        let fields = Self::send_fields(topic, sys_flag, properties);
         OffsetMessageId::parse(&self.call(0, request::SEND_MESSAGE_V2, fields, body).get("msgId").unwrap())
             .unwrap()
             .physical_offset

@@ -1,5 +1,6 @@
 //! The operations for consumers and their groups that concern several parts of the broker.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
@@ -9,7 +10,7 @@ use crate::clients::Connection;
 use crate::consume::filter::{Filter, FilterError};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
-use crate::consume::owed::{Fate, bound_groups, fate_of};
+use crate::consume::owed::{Fate, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
@@ -159,11 +160,23 @@ impl<C: Connection> Broker<C> {
 
     /// Returns the sorted names of the consumer groups that have offsets in a topic, subscribe to it, or are bound to it.
     pub fn groups_of_topic(&self, topic: &str) -> Vec<String> {
-        let mut groups = self.replica.state().offsets.groups_with_offsets(topic);
-        groups.extend(self.clients.groups_subscribing(topic));
-        groups.extend(bound_groups(&self.replica, topic));
-        groups.sort_unstable();
-        groups.dedup();
+        Vec::from_iter(self.groups_of_topics(&[topic]).pop().unwrap_or_default())
+    }
+
+    /// Returns the [consumer groups](Self::groups_of_topic) of each of some topics, which are sorted by name. It goes through
+    /// the consumer groups only once.
+    pub fn groups_of_topics(&self, topics: &[&str]) -> Vec<BTreeSet<String>> {
+        let mut groups = vec![BTreeSet::new(); topics.len()];
+        let mut add = |group: &str, topic: &str| {
+            if let Ok(at) = topics.binary_search(&topic) {
+                groups[at].insert(group.to_owned());
+            }
+        };
+        self.replica.state().offsets.for_each_topic(|group, topic, _| add(group, topic));
+        self.clients.for_each_subscription(&mut add);
+        for lite in self.replica.state().groups.all().iter().filter_map(|group| group.lite()) {
+            add(lite.name, lite.parent);
+        }
         groups
     }
 

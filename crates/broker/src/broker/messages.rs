@@ -83,22 +83,6 @@ impl<C: Connection> Broker<C> {
         self.timers.read_due(after, i64::MAX, u64::MAX, max)
     }
 
-    /// Returns false if a waiting timer message is certainly for another topic. This costs a fraction of a verified read.
-    /// May block on the disk.
-    pub fn may_be_timer_for(&self, timer: &TimerEntry, topic: &str) -> bool {
-        const PEEKED_BYTES_MAX: usize = 4096;
-        let mut buffer = [0; PEEKED_BYTES_MAX];
-        let Some(bytes) = buffer.get_mut(..timer.size as usize) else { return true };
-        if !self.replica.store().read_unverified(timer.physical_offset, bytes) {
-            return true;
-        }
-        let real_topic = raftmq_message::properties::names::REAL_TOPIC;
-        raftmq_message::RecordView::parse(bytes)
-            .ok()
-            .and_then(|record| record.property(real_topic))
-            .is_none_or(|real| real == topic)
-    }
-
     /// Commits or rolls back the transaction with this unique key. One that is decided already stays as it is. Returns false if the
     /// topic has no such half message. The lookup needs no memory of the send, so every leader can do it.
     ///

@@ -147,10 +147,6 @@ impl<C: Connection> ConsumerGroup<C> {
         all.max_by_key(|own| (own.newest_version(), own.versions.len())).map(|own| &own.shared)
     }
 
-    pub(super) fn subscribes_to(&self, topic: &str) -> bool {
-        self.running.iter().any(|party| party.get(topic).is_some())
-    }
-
     /// Returns the sorted topics to which any member subscribes.
     pub(super) fn topics(&self) -> Vec<&str> {
         topics_of(&self.running)

@@ -162,11 +162,11 @@ impl<C: Connection> ClientRegistry<C> {
         clients
     }
 
-    /// Returns the consumer groups that subscribe to a topic.
-    pub fn groups_subscribing(&self, topic: &str) -> Vec<String> {
-        let tables = self.tables.lock();
-        let groups = tables.consumers.iter().filter(|(_, group)| group.subscribes_to(topic));
-        groups.map(|(name, _)| name.clone()).collect()
+    /// Calls `visit` with each consumer group and each topic that it subscribes to.
+    pub(crate) fn for_each_subscription(&self, mut visit: impl FnMut(&str, &str)) {
+        for (name, group) in &self.tables.lock().consumers {
+            group.topics().into_iter().for_each(|topic| visit(name, topic));
+        }
     }
 
     /// Returns the newest subscription to a topic that any member of a consumer group has.

@@ -54,14 +54,24 @@ impl KeyQuery {
     /// index stores only hashes of keys, and timestamps in whole seconds.
     fn matches(&self, record: &RecordView<'_>) -> bool {
         let (begin_ms, end_ms) = self.stored_ms;
-        let has_key = || {
-            let keys = record.property(names::KEYS).into_iter().flat_map(split_keys);
-            record.property(names::UNIQ_KEY).into_iter().chain(keys).any(|key| key == self.key)
-        };
         record.topic() == self.topic
             && (begin_ms..=end_ms).contains(&record.store_timestamp_ms())
-            && has_key()
+            && has_key(record, &self.key)
     }
+}
+
+/// Returns true if `key` is the unique key of a message, or one of its keys.
+pub fn has_key(record: &RecordView<'_>, key: &str) -> bool {
+    let keys = record.property(names::KEYS).into_iter().flat_map(split_keys);
+    record.property(names::UNIQ_KEY).into_iter().chain(keys).any(|known| known == key)
+}
+
+/// The result of [`MessageSearch::find_all`].
+#[derive(Default)]
+pub struct KeyedMessages {
+    pub messages: Vec<LogSlice>,
+    /// True if older messages may have the key too.
+    pub is_partial: bool,
 }
 
 impl MessageSearch {
@@ -75,6 +85,43 @@ impl MessageSearch {
     /// The index cannot be read.
     pub fn find(&self, query: &KeyQuery) -> Result<Vec<LogSlice>, Error> {
         self.find_where(query, |_| true)
+    }
+
+    /// Returns the wanted messages behind the newest `query.max` entries that the index has for a key, newest first.
+    /// Blocks on the disk.
+    ///
+    /// # Errors
+    /// The index cannot be read.
+    pub fn find_all(
+        &self,
+        query: &KeyQuery,
+        is_wanted: impl Fn(&RecordView<'_>) -> bool,
+    ) -> Result<KeyedMessages, Error> {
+        let is_wanted = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| is_wanted(&record));
+        let hits = self.index_hits(query, &query.topic, query.stored_ms, query.max)?;
+        let mut is_partial = hits.len() == query.max;
+        let in_log = hits.into_iter().filter_map(|position| self.matching_record(query, position));
+        let mut found: Vec<_> = in_log.filter(is_wanted).collect();
+        if self.replica.state().carried.has_topic(&query.topic) {
+            let hits = self.index_hits(query, PARCEL_TOPIC, (query.stored_ms.0, i64::MAX), query.max)?;
+            is_partial |= hits.len() == query.max;
+            let carried = hits.into_iter().flat_map(|position| self.matching_in_parcel(query, position));
+            let mut carried = carried.fuse();
+            found.extend(carried.by_ref().take(query.max).filter(is_wanted));
+            is_partial |= carried.next().is_some();
+        }
+        Ok(KeyedMessages { messages: newest_first(found, usize::MAX), is_partial })
+    }
+
+    fn index_hits(
+        &self,
+        query: &KeyQuery,
+        topic: &str,
+        stored_ms: (i64, i64),
+        max: usize,
+    ) -> Result<Vec<u64>, Error> {
+        let hits = self.index.query_with_repair(self.replica.store(), (topic, &query.key), stored_ms, max);
+        hits.map_err(|error| Error::Store(error.to_string()))
     }
 
     /// Like [`Self::find`], but only wanted messages count towards the query's maximum.
@@ -108,9 +155,7 @@ impl MessageSearch {
     ) -> Result<Vec<LogSlice>, Error> {
         let mut hits_max = query.max;
         loop {
-            let hits =
-                self.index.query_with_repair(self.replica.store(), (topic, &query.key), stored_ms, hits_max);
-            let hits = hits.map_err(|error| Error::Store(error.to_string()))?;
+            let hits = self.index_hits(query, topic, stored_ms, hits_max)?;
             let count = hits.len();
             let found: Vec<_> = hits.into_iter().flat_map(&read).take(query.max).collect();
             // If false hits (hash collisions, or messages just outside the time range) left too few results and the index may

@@ -127,13 +127,6 @@ pub fn is_bound(replica: &Replica, group: &str, topic: &str) -> bool {
         .is_some_and(|group| group.lite().is_some_and(|lite| lite.parent == topic))
 }
 
-/// Returns the names of the groups that are [bound](is_bound) to a topic.
-pub fn bound_groups(replica: &Replica, topic: &str) -> Vec<String> {
-    let groups = replica.state().groups.all();
-    let bound = groups.iter().filter_map(|group| group.lite()).filter(|lite| lite.parent == topic);
-    bound.map(|lite| lite.name.to_owned()).collect()
-}
-
 pub fn is_owed(replica: &Replica, group: LiteGroup<'_>, child: &ChildQueue<'_>) -> bool {
     let state = replica.state();
     group.is_wildcard

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_broker::clients::Connection;
-use raftmq_broker::consume::owed::{LiteLag, bound_groups};
+use raftmq_broker::consume::owed::LiteLag;
 use raftmq_broker::consume::retry_queues::is_retry_queue_of;
 use raftmq_broker::observe::traffic::TrafficKind;
 use raftmq_broker::state::Topic;
@@ -79,11 +79,7 @@ fn producer_table(context: &GroupContext) -> HandlerResult {
 /// Handles request 300: returns the groups that consume a topic or have consumed it.
 pub(crate) fn consumer_groups_of_topic(context: &GroupContext, command: &Command) -> HandlerResult {
     let topic = TopicHeader::decode(command)?.topic;
-    let mut groups: BTreeSet<String> =
-        context.broker.clients().groups_subscribing(&topic).into_iter().collect();
-    groups.extend(context.state.offsets.groups_with_offsets(&topic));
-    groups.extend(bound_groups(&context.replica, &topic));
-    json(&GroupList { group_list: groups.into_iter().collect() })
+    json(&GroupList { group_list: context.broker.groups_of_topic(&topic) })
 }
 
 /// Handles request 343: returns the topics that a group has consumed.

@@ -1,12 +1,11 @@
 //! Describes the pending messages of one page by their tags, keys and bodies.
 
 use raftmq_api::text::shortened;
-use raftmq_api::{Content, GetMessage};
+use raftmq_api::{Body, Content, GetMessage};
 use raftmq_broker::consume::retry_queues::is_retry_queue;
 use raftmq_broker::queue::reader::record_at;
 use raftmq_message::RecordView;
 use raftmq_message::properties::{names, split_keys};
-use raftmq_message::topic::WAITING_TOPICS;
 
 use super::local::LocalMember;
 use super::messages::{LISTED_BODY_BYTES_MAX, PAGE_WORK_MAX};
@@ -28,17 +27,15 @@ impl<'a> ContentReader<'a> {
     pub(super) fn read(&mut self, physical_offset: u64) -> Option<Content> {
         let slice = record_at(self.member.broker().replica(), physical_offset)?;
         let record = RecordView::parse(&slice).ok()?;
-        let waits = WAITING_TOPICS.contains(&record.topic());
-        let target = record.property(names::REAL_TOPIC).filter(|_| waits).unwrap_or(record.topic());
+        let target = record.real_topic();
         let origin = record.property(names::RETRY_TOPIC).filter(|_| is_retry_queue(target)).unwrap_or(target);
         let keys = record.property(names::KEYS).into_iter().flat_map(split_keys);
-        let message = (self.work < PAGE_WORK_MAX)
-            .then(|| self.member.decode(&slice, LISTED_BODY_BYTES_MAX, &mut self.work));
+        let message = (self.work < PAGE_WORK_MAX).then(|| self.member.decompress(&slice, &mut self.work));
         Some(Content {
             topic: origin.to_owned(),
             tag: record.property(names::TAGS).map(|tag| shortened(tag, TEXT_CHARS_MAX)),
             keys: keys.take(KEYS_MAX).map(|key| shortened(key, TEXT_CHARS_MAX)).collect(),
-            body: message.and_then(Result::ok).map(|message| message.body),
+            body: message.and_then(Result::ok).map(|message| Body::new(&message.body, LISTED_BODY_BYTES_MAX)),
             place: GetMessage {
                 topic: record.topic().to_owned(),
                 broker: self.member.name().to_owned(),

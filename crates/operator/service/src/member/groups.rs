@@ -35,10 +35,14 @@ const THOROUGH_READS_MAX: usize = 10_000;
 impl LocalMember {
     pub(super) fn list_groups(&self, list: &ListGroups) -> Result<Page<GroupSummary>, Problem> {
         let matches = matcher(list.search.as_deref());
-        let mut names = self.group_names();
-        names.retain(|name| Some(name) > list.after.as_ref() && matches(&[name]));
-        names.sort_unstable();
-        let groups = names.iter().filter_map(|name| self.existing_group(name).ok());
+        let known = self.state().groups.all();
+        let devices = self.broker().replica().device_groups();
+        let mut names: Vec<_> = known.iter().map(|group| &group.name).chain(&devices).collect();
+        // This sort is fast for names that are nearly sorted already.
+        names.sort();
+        let first = names.partition_point(|name| Some(*name) <= list.after.as_ref());
+        let names = names[first..].iter().filter(|name| matches(&[name]));
+        let groups = names.filter_map(|name| self.existing_group(name).ok());
         let listed = groups.map(|group| self.group_summary(&group));
         let size = page_size(list.limit)?;
         let listed =

@@ -25,6 +25,7 @@ use raftmq_message::topic::{TRACE_TOPIC, WAITING_TOPICS};
 use raftmq_store::{Boundary, LogSlice, StoreError};
 
 use super::local::{LocalMember, not_found, problem_of};
+use super::waiting::KEYED_MESSAGES_MAX;
 use crate::call::Found;
 use crate::cursor::{Cursor, Direction};
 
@@ -36,8 +37,6 @@ pub(super) const PAGE_WORK_MAX: usize = 10_000_000;
 const SEARCH_WORK_MAX: usize = 8 * PAGE_WORK_MAX;
 /// A search in a light queue asks the archive for the topics of this many of its newest archived messages.
 const SEARCHED_CHILD_UNITS_MAX: u64 = 100_000;
-/// A search for waiting messages looks at the newest this many messages with its key.
-const KEYED_MESSAGES_MAX: usize = 500;
 /// The work of reading a record, and that of copying and decompressing a byte of a body.
 const RECORD_WORK: usize = 500;
 const BODY_BYTES_PER_WORK: usize = 4;
@@ -367,22 +366,6 @@ impl LocalMember {
         Ok(found)
     }
 
-    /// Returns the messages with a key or an id that still wait in these topics.
-    pub(super) fn waiting_with_key(
-        &self,
-        topics: &[&str],
-        key: &str,
-        stored_ms: (i64, i64),
-    ) -> Result<Vec<LogSlice>, Problem> {
-        let mut found = Vec::from_iter(self.record_with_offset_id(key));
-        for topic in topics.iter().filter(|name| self.state().topics.has(name)) {
-            found.extend(self.find(topic, key, stored_ms, KEYED_MESSAGES_MAX)?);
-        }
-        let waits = |record: RecordView<'_>| topics.contains(&record.topic()) && self.is_waiting(&record);
-        found.retain(|slice| RecordView::parse(slice).is_ok_and(waits));
-        Ok(found)
-    }
-
     pub(super) fn search_messages(&self, search: &SearchMessages) -> Result<Found, Problem> {
         let ((Some(key), None) | (None, Some(key))) = (&search.key, &search.id) else {
             return Err(ProblemKind::Invalid.with(tr!("answer-give-either-key-or-id")));
@@ -400,13 +383,14 @@ impl LocalMember {
             None => self.state().topics.all().into_iter().filter(|topic| topic.name != TRACE_TOPIC).collect(),
         };
         let mut records = Vec::from_iter(search.id.as_deref().and_then(|id| self.record_with_offset_id(id)));
+        let mut is_complete = true;
         if let Some(topic) = only_topic.filter(|topic| !WAITING_TOPICS.contains(topic)) {
-            let waiting = self.waiting_with_key(&WAITING_TOPICS, key, stored_ms)?;
+            let waiting = self.waiting_with_key(&WAITING_TOPICS, key, stored_ms, KEYED_MESSAGES_MAX)?;
+            is_complete = !waiting.is_partial;
             let is_for_topic =
                 |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| record.real_topic() == topic);
-            records.extend(waiting.into_iter().filter(is_for_topic));
+            records.extend(waiting.messages.into_iter().filter(is_for_topic));
         }
-        let mut is_complete = true;
         let mut in_log = Vec::new();
         for topic in &topics {
             let query = KeyQuery { topic: topic.name.clone(), key: key.clone(), stored_ms, max: size + 1 };

@@ -9,6 +9,7 @@ use raftmq_api::*;
 use raftmq_broker::consume::retry_queues::{is_retry_queue, is_retry_queue_of};
 use raftmq_broker::leader::Leadership;
 use raftmq_broker::produce::delay::waiting::still_waits;
+use raftmq_broker::queue::message_search::has_key;
 use raftmq_broker::queue::reader::{QueueReader, record_at};
 use raftmq_broker::state::{LevelRecall, Recall, RecallOutcome};
 use raftmq_message::RecordView;
@@ -21,13 +22,14 @@ use raftmq_store::LogSlice;
 use super::content::ContentReader;
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use super::timer_sieve::TimerSieve;
+use super::timer_sieve::{TimerSieve, Wanted};
+use super::waiting::KEYED_MESSAGES_MAX;
 use crate::cursor::{Cursor, Direction, first_offset_after};
 use crate::merge::{Listed, merge_pages};
 
-/// A page for one topic looks at this many messages of each delay level.
+/// A page for one topic or key looks at this many open transactions, or messages of each delay level.
 const SCANNED_MESSAGES_MAX: usize = 2000;
-/// A page for one topic looks at this many timer messages. It reads only those of its topic properly.
+/// A page for one topic or key looks at this many timer messages. It reads only the wanted ones properly.
 const SCANNED_TIMERS_MAX: usize = 32_768;
 /// One request cancels at most this many messages, so that it ends in time on a slow disk.
 const CANCELLED_MESSAGES_MAX: usize = 500;
@@ -47,6 +49,10 @@ fn id_of(record: &RecordView<'_>) -> String {
     record.property(names::UNIQ_KEY).map_or_else(offset_id, |id| text::shortened(id, 256))
 }
 
+fn recall_of(timer: &RecordView<'_>) -> Recall {
+    Recall { due_ms: due_ms(timer.properties()), offset: timer.queue_offset().cast_unsigned() }
+}
+
 /// The way in which a delayed message is cancelled.
 enum Waiting {
     Timer(Recall),
@@ -55,10 +61,10 @@ enum Waiting {
 
 impl Waiting {
     fn of(record: &RecordView<'_>) -> Option<Self> {
-        let offset = record.queue_offset().cast_unsigned();
         match record.topic() {
-            TIMER_TOPIC => Some(Self::Timer(Recall { due_ms: due_ms(record.properties()), offset })),
+            TIMER_TOPIC => Some(Self::Timer(recall_of(record))),
             SCHEDULE_TOPIC => {
+                let offset = record.queue_offset().cast_unsigned();
                 Some(Self::Level(LevelRecall::new(record.queue_id().cast_unsigned() + 1, offset)))
             }
             _ => None,
@@ -89,7 +95,8 @@ impl LocalMember {
                 pages.push(page_of(due.collect(), size + 1));
             }
         }
-        pages.extend(self.pages_of_delayed(Some(&retry_topic(&group)), cursor, size)?);
+        let topic = retry_topic(&group);
+        pages.extend(self.pages_of_delayed(Wanted { topic: Some(&topic), key: None }, cursor, size)?);
         Ok(self.with_contents(merge_pages(pages, size, Listed::key, |_, _| {})))
     }
 
@@ -105,19 +112,26 @@ impl LocalMember {
         let size = page_size(list.limit)?;
         let cursor =
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
-        let pages = match &list.key {
-            Some(key) => vec![self.delayed_with_key(list, key, size)?],
-            None => self.pages_of_delayed(list.topic.as_deref(), cursor, size)?,
+        let wanted = Wanted { topic: list.topic.as_deref(), key: list.key.as_deref() };
+        let pages = match self.all_waiting_with_key(&DELAY_TOPICS, wanted.key)? {
+            Some(found) => vec![self.page_of_found(list, &found, size)],
+            None => self.pages_of_delayed(wanted, cursor, size)?,
         };
         Ok(self.with_contents(merge_pages(pages, size, Listed::key, |_, _| {})))
     }
 
-    fn delayed_with_key(
+    /// Returns `None` without a key, and for a key that is so common that a page is cheaper to find among all waiting messages.
+    fn all_waiting_with_key(
         &self,
-        list: &ListDelayed,
-        key: &str,
-        size: usize,
-    ) -> Result<Page<DelayedMessage>, Problem> {
+        topics: &[&str],
+        key: Option<&str>,
+    ) -> Result<Option<Vec<LogSlice>>, Problem> {
+        let Some(key) = key else { return Ok(None) };
+        let found = self.waiting_with_key(topics, key, ALL_TIMES, KEYED_MESSAGES_MAX)?;
+        Ok((!found.is_partial).then_some(found.messages))
+    }
+
+    fn page_of_found(&self, list: &ListDelayed, found: &[LogSlice], size: usize) -> Page<DelayedMessage> {
         let describe = |slice: &LogSlice| {
             let record = RecordView::parse(slice).ok()?;
             let message = self.delayed_message(record.physical_offset().cast_unsigned())?;
@@ -134,26 +148,23 @@ impl LocalMember {
             list.topic.as_ref().is_none_or(|topic| message.topic == *topic)
                 && list.after.as_ref().is_none_or(|after| message.key() > *after)
         };
-        let found = self.waiting_with_key(&DELAY_TOPICS, key, ALL_TIMES)?;
         let mut messages: Vec<_> = found.iter().filter_map(describe).filter(is_listed).collect();
         messages.sort_by_cached_key(Listed::key);
-        Ok(Page::first_of(messages, size, Listed::key))
+        Page::first_of(messages, size, Listed::key)
     }
 
     /// Returns a page of the timer messages, and one for each delay level.
     fn pages_of_delayed(
         &self,
-        topic: Option<&str>,
+        wanted: Wanted<'_>,
         cursor: Option<Cursor<'_>>,
         size: usize,
     ) -> Result<Vec<Page<DelayedMessage>>, Problem> {
-        let count = if topic.is_some() { SCANNED_MESSAGES_MAX } else { size + 1 };
-        let mut pages = vec![self.next_timers(topic, cursor, size + 1)?];
+        let count = if wanted.is_everything() { size + 1 } else { SCANNED_MESSAGES_MAX };
+        let mut pages = vec![self.next_timers(wanted, cursor, size + 1)?];
         for level in 1..=self.state().topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.read_queues) {
             let mut page = page_of(self.next_of_level(level, cursor, count)?, count);
-            page.items.retain(|message| {
-                topic.is_none_or(|topic| message.topic == topic) && !self.is_cancelled(message)
-            });
+            page.items.retain(|message| self.is_wanted(message, wanted) && !self.is_cancelled(message));
             pages.push(page);
         }
         Ok(pages)
@@ -171,12 +182,11 @@ impl LocalMember {
         }
         let found = self.on_thread(move |member| {
             let cursor = cancel.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst));
-            let page =
-                member.next_timers(Some(&cancel.topic), cursor.transpose()?, CANCELLED_MESSAGES_MAX)?;
+            let wanted = Wanted { topic: Some(&cancel.topic), key: None };
+            let page = member.next_timers(wanted, cursor.transpose()?, CANCELLED_MESSAGES_MAX)?;
             let recalls = page.items.iter().filter_map(|message| {
                 let slice = record_at(member.broker().replica(), message.physical_offset)?;
-                let offset = RecordView::parse(&slice).ok()?.queue_offset().cast_unsigned();
-                Some(Recall { due_ms: message.due_ms, offset })
+                Some(recall_of(&RecordView::parse(&slice).ok()?))
             });
             Ok((Vec::from_iter(recalls), page.after))
         });
@@ -223,13 +233,23 @@ impl LocalMember {
     }
 
     fn waiting_with_id(&self, topic: &str, id: &str) -> Result<Vec<Waiting>, Problem> {
-        let found = self.waiting_with_key(&DELAY_TOPICS, id, ALL_TIMES)?;
+        let found = self.waiting_with_key(&DELAY_TOPICS, id, ALL_TIMES, usize::MAX)?.messages;
         // The index does not tell an id from a key.
         let is_named = |record: &RecordView<'_>| {
             record.property(names::REAL_TOPIC) == Some(topic) && id_of(record) == id
         };
         let records = found.iter().filter_map(|slice| RecordView::parse(slice).ok()).filter(is_named);
         Ok(records.filter_map(|record| Waiting::of(&record)).collect())
+    }
+
+    fn is_wanted(&self, message: &DelayedMessage, wanted: Wanted<'_>) -> bool {
+        wanted.topic.is_none_or(|topic| message.topic == topic)
+            && wanted.key.is_none_or(|key| self.has_key_at(message.physical_offset, key))
+    }
+
+    fn has_key_at(&self, physical_offset: u64, key: &str) -> bool {
+        let slice = record_at(self.broker().replica(), physical_offset);
+        slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| has_key(&record, key)))
     }
 
     /// Returns true if an operator has skipped or cancelled a message with a delay level.
@@ -269,10 +289,10 @@ impl LocalMember {
             .collect())
     }
 
-    /// Returns up to `count` timer messages. With a topic, the page may be shorter although more messages follow.
+    /// Returns up to `count` timer messages. With a topic or a key, the page may be shorter although more messages follow.
     fn next_timers(
         &self,
-        topic: Option<&str>,
+        wanted: Wanted<'_>,
         cursor: Option<Cursor<'_>>,
         count: usize,
     ) -> Result<Page<DelayedMessage>, Problem> {
@@ -295,19 +315,19 @@ impl LocalMember {
                     .map_or((cursor.time_ms - 1, u64::MAX), |last| (cursor.time_ms, last)),
             );
         }
-        let scanned_max = if topic.is_some() { SCANNED_TIMERS_MAX } else { count };
+        let scanned_max = if wanted.is_everything() { count } else { SCANNED_TIMERS_MAX };
         let mut items = Vec::new();
         let mut scanned = 0;
-        let mut sieve = topic.map(|topic| TimerSieve::new(self, topic));
+        let mut sieve = TimerSieve::new(self.broker().replica().store(), wanted);
         // The batches double, so a topic with many timer messages costs little more than its page.
         loop {
-            let wanted = count.max(scanned);
-            let entries = self.broker().waiting_timers(after, wanted).map_err(unreadable)?;
+            let batch = count.max(scanned);
+            let entries = self.broker().waiting_timers(after, batch).map_err(unreadable)?;
             for entry in &entries {
-                let is_candidate = sieve.as_mut().is_none_or(|sieve| sieve.may_match(entry))
+                let is_candidate = sieve.may_match(entry)
                     && !self.state().recalls.has(Recall { due_ms: entry.due_ms, offset: entry.queue_offset });
                 let message = is_candidate.then(|| self.delayed_message(entry.physical_offset)).flatten();
-                let message = message.filter(|message| topic.is_none_or(|topic| message.topic == topic));
+                let message = message.filter(|message| self.is_wanted(message, wanted));
                 items.extend(message.map(|message| DelayedMessage { due_ms: entry.due_ms, ..message }));
                 after = (entry.due_ms, entry.queue_offset);
                 scanned += 1;
@@ -321,7 +341,7 @@ impl LocalMember {
                     return Ok(Page { items, after: Some(end.key(Direction::OldestFirst)) });
                 }
             }
-            if entries.len() < wanted {
+            if entries.len() < batch {
                 return Ok(Page::whole(items));
             }
         }
@@ -349,16 +369,23 @@ impl LocalMember {
         let first = first_offset_after(list.after.as_deref(), self.name())?;
         let open =
             |from, max| self.broker().transactions().pending_transactions(list.group.as_deref(), from, max);
-        let pending = match &list.key {
-            None => open(first, size + 1),
-            Some(key) => {
-                let found = self.waiting_with_key(&[TRANS_HALF_TOPIC], key, ALL_TIMES)?;
+        let key = list.key.as_deref();
+        let mut scanned_until = None;
+        let pending = match (self.all_waiting_with_key(&[TRANS_HALF_TOPIC], key)?, key) {
+            (Some(found), _) => {
                 let records = found.iter().filter_map(|slice| RecordView::parse(slice).ok());
                 let offsets: BTreeSet<_> =
                     records.map(|record| record.queue_offset().cast_unsigned()).collect();
                 let at = |offset: &u64| open(*offset, 1).pop().filter(|half| half.queue_offset == *offset);
                 offsets.range(first..).filter_map(at).take(size + 1).collect()
             }
+            (None, Some(key)) => {
+                let mut scanned = open(first, SCANNED_MESSAGES_MAX);
+                scanned_until = scanned.get(SCANNED_MESSAGES_MAX - 1).map(|half| half.queue_offset);
+                scanned.retain(|half| self.has_key_at(half.physical_offset, key));
+                scanned
+            }
+            (None, None) => open(first, size + 1),
         };
         let mut contents = ContentReader::new(self);
         let transactions = pending.into_iter().map(|half| Transaction {
@@ -372,7 +399,10 @@ impl LocalMember {
             stored_ms: half.stored_ms,
             checks: half.checks,
         });
-        Ok(Page::first_of(transactions, size, Listed::key))
+        let page = Page::first_of(transactions, size, Listed::key);
+        let key_at =
+            |offset| Transaction { broker: self.name().to_owned(), offset, ..Default::default() }.key();
+        Ok(Page { after: page.after.or(scanned_until.map(key_at)), items: page.items })
     }
 
     pub(super) async fn end_transaction(&self, end: &EndTransaction) -> Result<(), Problem> {

@@ -1,7 +1,5 @@
 //! Lists, shows and changes the topics of one broker.
 
-use std::collections::BTreeSet;
-
 use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::metadata::{PermissionChange, TopicChange, TopicDeletion, perm};
@@ -49,21 +47,12 @@ impl LocalMember {
         !name.starts_with(RETRY_PREFIX) && !name.starts_with(DLQ_PREFIX) && !self.server.is_system_topic(name)
     }
 
-    /// Names the consumer groups of topics that are sorted by name. It goes through the consumer groups only once.
+    /// Names the consumer groups of topics that are sorted by name.
     fn add_consumer_groups(&self, topics: &mut [TopicSummary]) {
-        for group in self.state().groups.all() {
-            let owed = self.broker().consume_progress().owed_topics(&group.name);
-            let parties = self.broker().clients().parties(&group.name);
-            let subscribed =
-                parties.iter().flat_map(|(party, _)| party.all()).map(|known| known.data.topic.as_str());
-            let parent = group.lite().map(|lite| lite.parent);
-            let names: BTreeSet<_> =
-                owed.iter().map(|topic| topic.name.as_str()).chain(subscribed).chain(parent).collect();
-            for name in names {
-                let Ok(at) = topics.binary_search_by(|topic| topic.name.as_str().cmp(name)) else { continue };
-                let known = topics[at].consumer_groups.get_or_insert_default();
-                known.extend((known.len() < SUMMARY_GROUPS_MAX).then(|| group.name.clone()));
-            }
+        let names: Vec<_> = topics.iter().map(|topic| topic.name.as_str()).collect();
+        let groups = self.broker().groups_of_topics(&names);
+        for (topic, groups) in topics.iter_mut().zip(groups) {
+            topic.consumer_groups = Some(groups.into_iter().take(SUMMARY_GROUPS_MAX).collect());
         }
     }
 

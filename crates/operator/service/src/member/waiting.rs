@@ -1,10 +1,15 @@
 //! Tells whether a stored message still waits for its time or for the end of its transaction.
 
+use raftmq_api::Problem;
 use raftmq_broker::produce::delay::waiting::still_waits;
+use raftmq_broker::queue::message_search::{KeyQuery, KeyedMessages};
 use raftmq_message::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
 
-use super::local::LocalMember;
+use super::local::{LocalMember, problem_of};
+
+/// A list or a search reads at most this many messages that the index names for one key.
+pub(super) const KEYED_MESSAGES_MAX: usize = 4096;
 
 impl LocalMember {
     /// Returns true for a delayed message that is not delivered or cancelled, and for the message of an open transaction.
@@ -18,6 +23,28 @@ impl LocalMember {
             }
             _ => false,
         }
+    }
+
+    /// Returns the messages with a key or an id that still wait in these topics. In each topic, it looks at the newest `max`
+    /// messages with that key.
+    pub(super) fn waiting_with_key(
+        &self,
+        topics: &[&str],
+        key: &str,
+        stored_ms: (i64, i64),
+        max: usize,
+    ) -> Result<KeyedMessages, Problem> {
+        let waits = |record: &RecordView<'_>| topics.contains(&record.topic()) && self.is_waiting(record);
+        let named = self.record_with_offset_id(key);
+        let named = named.filter(|slice| RecordView::parse(slice).is_ok_and(|record| waits(&record)));
+        let mut all = KeyedMessages { messages: Vec::from_iter(named), is_partial: false };
+        for topic in topics.iter().filter(|name| self.state().topics.has(name)) {
+            let query = KeyQuery { topic: (*topic).to_owned(), key: key.to_owned(), stored_ms, max };
+            let found = self.broker().message_search().find_all(&query, waits).map_err(problem_of)?;
+            all.messages.extend(found.messages);
+            all.is_partial |= found.is_partial;
+        }
+        Ok(all)
     }
 
     /// Returns the time at which a message with a delay level is due.
