@@ -9,7 +9,7 @@ permissions:
 jobs:
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
       - name: Compare the tag with the version
@@ -18,7 +18,7 @@ jobs:
       - run: scripts/check/chart
       - run: rustup toolchain install
       - run: sudo apt-get update && sudo apt-get install --yes ca-certificates crossbuild-essential-arm64
-      - run: scripts/release --arch amd64,arm64
+      - run: scripts/release --arch amd64,arm64 --train
       - name: Add the source of glibc, as its licence requires
         run: cd target/dist && apt-get download glibc-source
       - uses: actions/upload-artifact@v4
