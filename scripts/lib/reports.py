@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from lib.commands import REPOSITORY, Failure
 
 REPORTS = REPOSITORY / "docs/reports"
-COLOURS = ["#0b6478", "#835300", "#6fcde3", "#f2c265"]
+COLOURS = ["#0b6478", "#835300", "#6fcde3", "#f2c265", "#5b5f66", "#b9bec6"]
 
 
 def table(heading: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
@@ -14,16 +14,20 @@ def table(heading: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
 
 
 def write_section(page: str, marker: str, text: str) -> None:
-    """Replaces the text between two markers of a report."""
+    """Replaces the text between two markers of a report. A report without them gets a new section."""
     path = REPORTS / page
-    before, begin, rest = path.read_text().partition(f"<!-- {marker} -->\n")
+    report = path.read_text()
+    if f"<!-- {marker} -->" not in report:
+        title = marker.removeprefix("bench-").replace("-", " ").capitalize()
+        report += f"\n## {title}\n\n<!-- {marker} -->\n<!-- end of {marker} -->\n"
+    before, begin, rest = report.partition(f"<!-- {marker} -->\n")
     _, end, after = rest.partition(f"<!-- end of {marker} -->\n")
     if not end:
-        raise Failure(f"{path} needs the lines <!-- {marker} --> and <!-- end of {marker} -->")
+        raise Failure(f"{path} needs the line <!-- end of {marker} -->")
     path.write_text(f"{before}{begin}\n{text}\n{end}{after}")
 
 
-def write_chart(file: str, title: str, groups: Mapping[str, Mapping[str, float]]) -> str:
+def write_chart(file: str, title: str, groups: Mapping[str, Mapping[str, float]], form: str = ",.0f") -> str:
     """Writes a chart with groups of named bars, and returns the Markdown that shows it."""
     highest = max(max(bars.values()) for bars in groups.values())
     shapes = '<rect width="100%" height="100%" fill="#fff"/>\n'
@@ -32,9 +36,9 @@ def write_chart(file: str, title: str, groups: Mapping[str, Mapping[str, float]]
     for label, bars in groups.items():
         shapes += f'<text x="122" y="{y + 8 * len(bars) + 2}" text-anchor="end">{label}</text>\n'
         for (name, value), colour in zip(bars.items(), COLOURS, strict=False):
-            width = 410 * value / highest
+            width = 360 * value / highest
             shapes += f'<rect x="130" y="{y}" width="{width:.1f}" height="13" fill="{colour}"/>'
-            shapes += f'<text x="{134 + width:.0f}" y="{y + 11}">{name}: {value:,.0f}</text>\n'
+            shapes += f'<text x="{134 + width:.0f}" y="{y + 11}">{name}: {value:{form}}</text>\n'
             y += 16
         y += 12
     style = f'viewBox="0 0 720 {y}" width="720" font-family="sans-serif" font-size="12"'

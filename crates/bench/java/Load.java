@@ -1,4 +1,5 @@
 import java.io.PrintStream;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.StringJoiner;
@@ -9,11 +10,12 @@ import java.util.StringJoiner;
  * answers each with a line of JSON:
  *
  * <pre>
- * connect ADDRESS TOPIC       starts the clients, and waits until messages pass; the topic must exist
+ * connect ADDRESS TOPIC       starts clients for an existing topic, and waits until messages pass; later
+ *                             loads use these clients, and the same command returns to them at once
  * blocking THREADS SECONDS    each thread waits for the acknowledgement of its send
  * async IN_FLIGHT SECONDS     one thread keeps this many sends in flight
  * rate PER_SECOND SECONDS     one thread sends on a fixed schedule
- * close                       stops the clients
+ * close                       stops all clients
  * </pre>
  */
 public final class Load {
@@ -25,6 +27,7 @@ public final class Load {
     private static final int PROBE_MESSAGES = 16;
 
     private final Class<? extends Client> library;
+    private final Map<String, Client> clients = new HashMap<>();
     private Client client;
     private volatile Measurement current = new Measurement(null, 0);
 
@@ -56,7 +59,10 @@ public final class Load {
         } else if (client == null) {
             throw new IllegalArgumentException("the first command must be: connect ADDRESS TOPIC");
         } else if (words[0].equals("close")) {
-            client.close();
+            for (Client open : clients.values()) {
+                open.close();
+            }
+            clients.clear();
             client = null;
         } else if (words.length == 3) {
             return measure(words[0], Integer.parseInt(words[1]), Double.parseDouble(words[2]));
@@ -67,7 +73,12 @@ public final class Load {
     }
 
     private void connect(String address, String topic) throws Exception {
+        client = clients.get(address + " " + topic);
+        if (client != null) {
+            return;
+        }
         client = library.getDeclaredConstructor().newInstance();
+        clients.put(address + " " + topic, client);
         client.connect(address, topic, body -> current.receive(body));
         long began = System.nanoTime();
         while (true) {

@@ -19,6 +19,9 @@ final class RemotingClient implements Client {
     @Override
     public void connect(String address, String topic, Consumer<ByteBuffer> listener) throws Exception {
         this.topic = topic;
+        // Clients with the same instance name would share their name servers.
+        producer.setInstanceName(address);
+        consumer.setInstanceName(address);
         producer.setNamesrvAddr(address);
         producer.start();
         consumer.setNamesrvAddr(address);

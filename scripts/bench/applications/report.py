@@ -1,4 +1,4 @@
-"""Turns a file of raw results into the section of the report."""
+"""Turns a file of raw results into tables, and into the sections of the report."""
 
 import json
 import textwrap
@@ -10,7 +10,7 @@ from bench.applications.rows import Row, all_rows
 from bench.applications.servers import PEERS
 from bench.systems import Report
 from lib.commands import Failure
-from lib.reports import table
+from lib.reports import table, write_chart
 
 UNKNOWN = "–"
 # A consumer has kept up if at most this share of the messages waits for it when the sends end.
@@ -19,9 +19,7 @@ BACKLOG_SHARE_MAX = 0.1
 FIXED_RATE_SHARE_MIN = 0.9
 RATE = "acked_per_s"
 PERCENTILES = ["p50_us", "p99_us", "p999_us"]
-# The comparisons in which a lower figure is better, as (row, figure, title); None stands for every row.
-COSTS = [(None, "servers_us", "CPU time"), ("fixed-rate", "delivery_p50_us", "median delivery latency"),
-         ("fixed-rate", "delivery_p99_us", "p99 delivery latency")]
+DELIVERY = {"delivery_p50_us": "median", "delivery_p99_us": "99th percentile"}
 
 
 def number(value: float) -> str:
@@ -32,6 +30,13 @@ def with_range(values: list[float]) -> str:
     if len(values) < 2:
         return number(values[0]) if values else UNKNOWN
     return f"{number(median(values))} ({number(min(values))}–{number(max(values))})"
+
+
+def verdict(ratios: list[float]) -> str:
+    """A ratio whose range includes 1 shows no difference."""
+    if len(ratios) > 1 and min(ratios) <= 1 <= max(ratios):
+        return f"about the same ({number(min(ratios))}–{number(max(ratios))})"
+    return with_range(ratios)
 
 
 def wrap(text: str, indent: str = "") -> str:
@@ -52,6 +57,9 @@ class Section:
         try:
             self.records: list[Report] = [json.loads(line) for line in file.read_text().splitlines()]
             self.settings = self.select(kind="settings")[0]
+            for sample in self.select(kind="sample"):
+                # The results of earlier versions of this script name no match.
+                sample.setdefault("match", "")
         except (ValueError, IndexError, AttributeError):
             raise Failure(f"{file} is not the results.jsonl of a run") from None
         self.ours: list[str] = list(self.settings["binaries"])
@@ -63,18 +71,16 @@ class Section:
     def select(self, **fields: str) -> list[Report]:
         return [record for record in self.records if fields.items() <= record.items()]
 
-    def values(self, system: str, row: Row, figure: str) -> dict[int, float]:
-        """Returns a figure by round, for the rounds that have it."""
+    def values(self, system: str, row: Row, figure: str) -> dict[tuple[str, int], float]:
+        """Returns a figure by match and round, for the rounds that have it."""
         samples = self.select(system=system, row=row.name)
-        return {sample["round"]: sample[figure] for sample in samples if figure in sample}
+        return {(one["match"], one["round"]): one[figure] for one in samples if figure in one}
 
     def ratios(self, other: str, row: Row, figure: str) -> list[float]:
-        """Divides the first binary's figure by another system's. Only the binaries share their rounds."""
-        ours, theirs = self.values(self.ours[0], row, figure), self.values(other, row, figure)
-        if other in self.ours:
-            return [ours[key] / theirs[key] for key in ours if theirs.get(key)]
-        divisor = median(theirs.values()) if theirs else None
-        return [median(ours.values()) / divisor] if ours and divisor else []
+        """Divides the first binary's figure by that of another system in the same round."""
+        ours = self.values(self.ours[0], row, figure)
+        theirs = self.values(other, row, figure)
+        return [ours[key] / theirs[key] for key in ours if theirs.get(key)]
 
     def medians(self, *figures: str, unit: int = 1) -> Callable[[str, Row], str]:
         def cell(system: str, row: Row) -> str:
@@ -98,19 +104,6 @@ class Section:
             return ""
         lines = ([self.titles[system], *(cell(system, row) for row in rows)] for system in systems)
         return f"{wrap(title)}\n" + table(["system", *(row.title for row in rows)], lines)
-
-    def losses(self) -> Iterator[str]:
-        for row in self.rows:
-            costs = [(figure, title) for name, figure, title in COSTS if name in (None, row.name)]
-            for peer in self.settings["peers"]:
-                lost = [
-                    f"{number(ratio)} times its {title}"
-                    for figure, title in [(RATE, "rate")] * (row in self.saturated) + costs
-                    for ratio in self.ratios(peer, row, figure)
-                    if (ratio < 1 if figure == RATE else ratio > 1)
-                ]
-                if lost:
-                    yield f"{row.title}, against {PEERS[peer]}: {', '.join(lost)}."
 
     def flaws(self, system: str, row: Row) -> Iterator[str]:
         samples = self.select(system=system, row=row.name)
@@ -143,32 +136,72 @@ class Section:
         ]
         return table(["warm-up", "seconds", "steady", "cores compiling at its end"], lines) if lines else ""
 
-    def parts(self) -> Iterator[str]:
-        systems = list(self.titles)
-        yield wrap(
-            "Medians of {rounds} × {seconds:g} s on {cores} cores, with ranges. ".format_map(self.settings)
-            + f"{UNKNOWN} was not measured, † had not become steady, and ‡ had a problem, listed below."
-        )
-        yield self.grid("**Acknowledged sends a second:**", systems, self.saturated, self.rate_cell)
-        if self.ours:
-            first = f"RaftMQ ({self.ours[0]})"
-            yield self.grid(f"**The rate of {first}**, divided by that of:", systems[1:], self.saturated,
-                            lambda system, row: with_range(self.ratios(system, row, RATE)))
-            if any(self.select(kind="sample", system=peer) for peer in PEERS):
-                yield bullets(f"**Measured rows that {first} loses**", self.losses())
-            yield self.grid(f"**The CPU time of {first}**, divided by that of:", self.ours[1:], self.rows,
-                            lambda system, row: with_range(self.ratios(system, row, "servers_us")))
-        yield self.grid("**The cost of a message** in all servers, as µs of CPU time / context switches:",
-                        systems, self.rows, self.medians("servers_us", "switches"))
-        yield self.grid("**The latency of a send** in ms, as p50 / p99 / p99.9:", systems, self.rows,
-                        self.medians(*PERCENTILES, unit=1000))
-        yield self.grid("**The latency of a delivery** in ms, as p50 / p99 / p99.9:", systems,
-                        [row for row in self.rows if row not in self.saturated],
-                        self.medians(*(f"delivery_{name}" for name in PERCENTILES), unit=1000))
-        yield self.grid("**The memory of a node** in MiB, without mapped files; the highest of any node:",
-                        self.ours, self.rows, self.memory_cell)
-        yield bullets("**Failures, and consumers that fell behind**", self.problems())
-        yield self.warm_ups()
+    def ratio_grid(self, title: str, systems: list[str], rows: list[Row], figure: str) -> str:
+        rows = [row for row in rows if any(self.ratios(system, row, figure) for system in systems)]
+        return self.grid(title, systems, rows, lambda system, row: verdict(self.ratios(system, row, figure)))
 
-    def text(self) -> str:
-        return "\n".join(filter(None, self.parts()))
+    def details(self) -> str:
+        systems = list(self.titles)
+        fixed = [row for row in self.rows if row not in self.saturated]
+        method = "Medians of {rounds} × {seconds:g} s on {cores} cores (ranges).".format_map(self.settings)
+        legend = f"{UNKNOWN} was not measured, † had not become steady, and ‡ had a problem, listed below."
+        parts = [
+            wrap(f"{method} {legend}"),
+            self.grid("Acknowledged sends a second:", systems, self.saturated, self.rate_cell),
+            self.grid("The cost of a message in all servers, as µs of CPU time / context switches:",
+                      systems, self.rows, self.medians("servers_us", "switches")),
+            self.grid("The latency of a send in ms, as p50 / p99 / p99.9:", systems, self.rows,
+                      self.medians(*PERCENTILES, unit=1000)),
+            self.grid("The latency of a delivery in ms, as p50 / p99 / p99.9:", systems, fixed,
+                      self.medians(*(f"delivery_{name}" for name in PERCENTILES), unit=1000)),
+            bullets("Failures, and consumers that fell behind", self.problems()),
+            self.warm_ups(),
+        ]
+        return "\n".join(filter(None, parts))
+
+    def shares(self, row: Row, figure: str) -> dict[str, float]:
+        """Returns the median figure of each other system, as a multiple of RaftMQ's in the same round."""
+        ratios = {PEERS[peer]: self.ratios(peer, row, figure) for peer in self.settings["peers"]}
+        shares = {title: 1 / median(values) for title, values in ratios.items() if values and all(values)}
+        return {"RaftMQ": 1.0, **shares} if shares else {}
+
+    def own_figures(self) -> str:
+        rate = self.rate_cell
+        latency = self.medians("p50_us", "p99_us", unit=1000)
+        cost = self.medians("servers_us")
+        cells = [lambda system, row: rate(system, row).rstrip(" †‡"), latency, cost, self.memory_cell]
+        heading = ["load", "sends a second (range)", "time of a send in ms: median / 99th percentile",
+                   "CPU time of all nodes for a message, in µs", "memory of a node, in MiB"]
+        lines = ([row.title, *(cell(self.ours[0], row) for cell in cells)] for row in self.rows)
+        return table(heading, lines)
+
+    def comparison(self, has_chart: bool) -> str:
+        groups = {row.title: shares for row in self.saturated if (shares := self.shares(row, RATE))}
+        title = "Sends a second, as a multiple of RaftMQ's rate (more is better)"
+        chart = write_chart("sends.svg", title, groups, ".2f") + "\n" if has_chart and groups else ""
+        return chart + self.ratio_grid("RaftMQ's rate, divided by the rate of each other system:",
+                                       self.settings["peers"], self.saturated, RATE)
+
+    def deliveries(self, has_chart: bool) -> str:
+        row = next((row for row in self.rows if row not in self.saturated), None)
+        if not row:
+            return ""
+        groups = {name: shares for figure, name in DELIVERY.items() if (shares := self.shares(row, figure))}
+        title = "Time from a send to its consumer, as a multiple of RaftMQ's time (less is better)"
+        chart = write_chart("deliveries.svg", title, groups, ".2f") + "\n" if has_chart and groups else ""
+        own = self.medians(*DELIVERY, unit=1000)(self.ours[0], row)
+        lines = [[PEERS[peer], *(verdict(self.ratios(peer, row, figure)) for figure in DELIVERY)]
+                 for peer in self.settings["peers"]]
+        text = wrap(f"At {row.title}, RaftMQ takes {own} ms (median / 99th percentile). "
+                    "The table divides these times by those of each other system.")
+        return f"{chart}{text}\n{table(['system', *DELIVERY.values()], lines)}" if groups else ""
+
+    def summaries(self, has_charts: bool) -> Iterator[tuple[str, str]]:
+        """Yields the marker and the text of each section of the report that these results can fill."""
+        if not self.ours:
+            return
+        rates = self.ratio_grid(f"The rate of {self.titles[self.ours[0]]}, divided by that of:",
+                                self.ours[1:], self.saturated, RATE)
+        sections = {"bench-applications": self.own_figures(), "bench-peers": self.comparison(has_charts),
+                    "bench-deliveries": self.deliveries(has_charts), "bench-builds": rates}
+        yield from ((marker, text) for marker, text in sections.items() if text)

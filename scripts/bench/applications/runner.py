@@ -1,21 +1,40 @@
-"""Takes one system at a time through its warm-up and its rows, and appends each result to a file."""
+"""Lets systems take turns in *matches*, and appends each result to a file.
+
+All systems of a match run at the same time, but only one has load. So the turns that are compared are seconds
+apart, and a change in the machine's speed affects both alike.
+"""
 
 import json
 import os
 import time
 from argparse import Namespace
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 from bench.applications.java import Application
 from bench.applications.rows import Row, measure_application, measure_generator
 from bench.applications.servers import Servers, kafka, raftmq, rocketmq
 from bench.applications.warm_up import warm_up
-from bench.systems import Report, new_folder
+from bench.systems import PORT_OFFSET, SECOND_OFFSET, Report, new_folder
 from lib.commands import Failure, note
 
 SHOWN_FIELDS = ["system", "row", "client", "acked_per_s", "servers_us", "errors", "steady", "reason"]
+
+
+@dataclass
+class Contender:
+    system: str
+    servers: Servers
+    client: str
+    is_steady: bool = True
+
+    @property
+    def connect(self) -> str:
+        """The command that makes this system the application's target."""
+        topic = self.system if self.client == "kafka" else self.client
+        return f"connect {self.servers.addresses[self.client]} {topic}"
 
 
 class Runner:
@@ -52,99 +71,111 @@ class Runner:
         return self.applications[client]
 
     @contextmanager
-    def connected(self, system: str, servers: Servers, client: str) -> Iterator[Application]:
-        application = self.application(client)
+    def connected(self, contenders: list[Contender]) -> Iterator[None]:
+        with_java = [contender for contender in contenders if contender.client != "generator"]
+        applications = {contender.client: self.application(contender.client) for contender in with_java}
         try:
-            application.ask(f"connect {servers.addresses[client]} {system if client == 'kafka' else client}")
-            yield application
-            application.ask("close")
+            for contender in with_java:
+                applications[contender.client].ask(contender.connect)
+            yield
+            for application in applications.values():
+                application.ask("close")
         except BaseException:
-            # Its threads could go on sending while the next system is measured.
-            application.kill()
+            # Their threads could go on sending while the next systems are measured.
+            for application in applications.values():
+                application.kill()
             raise
 
-    def warm(self, system: str, servers: Servers, client: str) -> bool:
+    def warm(self, contender: Contender) -> bool:
         """Warms a connected application and the servers, and returns whether they have become steady."""
         # A fixed rate cannot rise, so the same calls run without the schedule.
-        loads = {"async 1024" if row.name == "fixed-rate" else row.load for row in self.rows_of(client)}
-        application = self.applications[client]
-        outcome = warm_up(application, servers, sorted(loads) or ["blocking 64"], self.args.warm_up)
-        self.record("warm-up", system=system, client=client, **outcome)
+        rows = self.rows_of(contender.client)
+        loads = {"async 1024" if row.name == "fixed-rate" else row.load for row in rows}
+        application = self.applications[contender.client]
+        application.ask(contender.connect)
+        outcome = warm_up(application, contender.servers, sorted(loads), self.args.warm_up)
+        self.record("warm-up", system=contender.system, client=contender.client, **outcome)
         return bool(outcome["steady"])
 
-    def measure_row(self, servers: Servers, client: str, row: Row) -> Report:
-        if client == "generator":
-            return measure_generator(self.generator, servers, row, self.args.seconds)
-        if row.leader and servers.group:
-            servers.group.make_leader(row.leader)
-        report = measure_application(self.applications[client], servers, row, self.args.seconds)
-        if row.leader and servers.group and servers.group.leader() != row.leader:
+    def measure_row(self, contender: Contender, row: Row) -> Report:
+        # A system that syncs must not wait for the unwritten pages of one that does not.
+        os.sync()
+        group = contender.servers.group
+        if contender.client == "generator":
+            return measure_generator(self.generator, contender.servers, row, self.args.seconds)
+        if row.leader and group:
+            group.make_leader(row.leader)
+        application = self.applications[contender.client]
+        application.ask(contender.connect)
+        report = measure_application(application, contender.servers, row, self.args.seconds)
+        if row.leader and group and group.leader() != row.leader:
             raise Failure(f"the leader has changed during {row.name}; the machine may be too busy")
         return report
 
-    def measure(self, system: str, servers: Servers, client: str, rounds: range, steady: bool) -> None:
-        for number in rounds:
-            for row in self.rows_of(client):
-                report = self.measure_row(servers, client, row)
-                self.record("sample", system=system, row=row.name, round=number, steady=steady, **report)
+    def take_turns(self, match: str, contenders: list[Contender]) -> None:
+        for number in range(self.args.rounds):
+            for row in self.rows_of(contenders[0].client):
+                for contender in contenders[:: -1 if number % 2 else 1]:
+                    report = self.measure_row(contender, row)
+                    self.record("sample", system=contender.system, row=row.name, match=match, round=number,
+                                steady=contender.is_steady, **report)
 
     @contextmanager
-    def new_group(self, binary: Path, clients: list[str]) -> Iterator[Servers]:
-        with (
-            new_folder(self.args.dir) as folder,
-            raftmq(binary, folder, self.args.port_offset, clients) as group,
-        ):
-            yield group
+    def new_groups(self, binaries: dict[str, Path], clients: list[str]) -> Iterator[dict[str, Servers]]:
+        with ExitStack() as running:
+            groups = {}
+            for number, (system, binary) in enumerate(binaries.items()):
+                folder = running.enter_context(new_folder(self.args.dir))
+                offset = self.args.port_offset + number * (SECOND_OFFSET - PORT_OFFSET)
+                groups[system] = running.enter_context(raftmq(binary, folder, offset, clients))
+            yield groups
 
-    def run_group(self, system: str, binary: Path, clients: list[str], rounds: range) -> None:
-        """A warm-up has a group of its own, so that all measured groups are equally new."""
-        for client in clients:
-            if client != "generator" and self.application(client).is_steady is None:
-                with self.new_group(binary, [client]) as group, self.connected(system, group, client) as cold:
-                    cold.is_steady = self.warm(system, group, client)
-        with self.new_group(binary, clients) as group:
+    def warm_client(self, binaries: dict[str, Path], client: str) -> None:
+        """A client's warm-up has a broker group of its own, so that all measured ones are equally new."""
+        if not binaries or client == "generator" or self.application(client).is_steady is not None:
+            return
+        system = next(iter(binaries))
+        with self.new_groups({system: binaries[system]}, [client]) as groups:
+            contender = Contender(system, groups[system], client)
+            with self.connected([contender]):
+                self.application(client).is_steady = self.warm(contender)
+
+    def contenders(self, groups: dict[str, Servers], client: str) -> list[Contender]:
+        is_steady = client == "generator" or bool(self.application(client).is_steady)
+        return [Contender(system, servers, client, is_steady) for system, servers in groups.items()]
+
+    def compare_binaries(self, binaries: dict[str, Path], clients: list[str]) -> None:
+        with self.surviving_failure(*binaries):
             for client in clients:
-                if client == "generator":
-                    self.measure(system, group, client, rounds, steady=True)
-                    continue
-                with self.connected(system, group, client) as application:
-                    # A JVM compiles some code again for new connections.
-                    application.ask("blocking 64", min(self.args.seconds, 1))
-                    self.measure(system, group, client, rounds, bool(application.is_steady))
+                self.warm_client(binaries, client)
+            with self.new_groups(binaries, clients) as groups:
+                for client in clients:
+                    contenders = self.contenders(groups, client)
+                    with self.connected(contenders):
+                        self.take_turns("binaries", contenders)
 
-    def run_raftmq(self, system: str, binary: Path, number: int) -> None:
-        """Runs one round."""
-        for sharing_a_group in (["remoting", "generator"], ["grpc"]):
-            if clients := list(filter(self.rows_of, sharing_a_group)):
-                with self.surviving_failure(system):
-                    self.run_group(system, binary, clients, range(number, number + 1))
+    def compare_with_peers(self, ours: dict[str, Path], peers: list[Contender]) -> None:
+        self.warm_client(ours, "remoting")
+        with self.new_groups(ours, ["remoting"]) as groups:
+            contenders = [*self.contenders(groups, "remoting"), *peers]
+            with self.connected(contenders):
+                for peer in peers:
+                    peer.is_steady = self.warm(peer)
+                self.take_turns(peers[0].system, contenders)
 
-    def run_rocketmq(self, system: str) -> None:
+    def compare_with_rocketmq(self, ours: dict[str, Path], system: str) -> None:
         with (
             self.surviving_failure(system),
             new_folder(self.args.dir) as folder,
             rocketmq(system, folder, self.args.port_offset) as servers,
         ):
-            with self.connected(system, servers, "remoting"):
-                steady = self.warm(system, servers, "remoting")
-                self.measure(system, servers, "remoting", range(self.args.rounds), steady)
-            # The brokers' code for new connections is still cold.
-            for row in self.rows_of("generator"):
-                self.measure_row(servers, "generator", row)
-            self.measure(system, servers, "generator", range(self.args.rounds), steady)
+            self.compare_with_peers(ours, [Contender(system, servers, "remoting")])
 
-    def run_kafka(self, systems: list[str]) -> None:
-        """Both topics share the JVMs, so both warm-ups come before the first measurement."""
+    def compare_with_kafka(self, ours: dict[str, Path], systems: list[str]) -> None:
+        """Kafka's settings are those of two topics on the same servers."""
         with (
             self.surviving_failure(*systems),
             new_folder(self.args.dir) as folder,
             kafka(folder, self.args.port_offset) as servers,
         ):
-            for system in systems:
-                with self.connected(system, servers, "kafka"):
-                    steady = self.warm(system, servers, "kafka")
-            for system in systems:
-                # The syncs of one topic must not wait for the unwritten pages of the other.
-                os.sync()
-                with self.connected(system, servers, "kafka"):
-                    self.measure(system, servers, "kafka", range(self.args.rounds), steady)
+            self.compare_with_peers(ours, [Contender(system, servers, "kafka") for system in systems])

@@ -59,7 +59,7 @@ def rocketmq(name: str, folder: Path, offset: int) -> Iterator[Servers]:
     version, flags = ROCKETMQ[name]
     port = ROCKETMQ_PORT + offset
     place = ["--dir", folder, "--port", port, "--version", version]
-    addresses = dict.fromkeys(["remoting", "generator"], f"127.0.0.1:{port}")
+    addresses = {"remoting": f"127.0.0.1:{port}"}
     with run_afterwards(JAVA_CLUSTER, "down", *place):
         # This shortens the start of mqadmin. The servers must not get it.
         quick_start = {"JAVA_TOOL_OPTIONS": "-XX:TieredStopAtLevel=1"}

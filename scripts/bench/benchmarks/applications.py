@@ -1,5 +1,8 @@
 """Runs official Java clients, producers and consumers together, on RaftMQ, Kafka and RocketMQ.
 
+Each system is warmed until its speed is steady. Then it takes turns with RaftMQ, and ratios are taken between
+neighbouring turns. The defaults take about half an hour.
+
 --binary NAME=FILE can be repeated. The first is compared with all others, and generates the rows of many
 connections. The default is RAFTMQ_BIN, or else the packaged binary, which scripts/release builds.
 --systems and --rows take names with commas. --warm-up limits the seconds of each warm-up, and --rate gives
@@ -15,7 +18,6 @@ import tempfile
 import time
 from argparse import Namespace
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 
 from bench.applications.report import Section
@@ -30,7 +32,7 @@ RATE = 1000
 SYSTEMS = ["raftmq", *PEERS]
 ROWS = [row.name for row in all_rows(RATE)]
 OPTIONS = {"--binary": {"action": "append", "metavar": "NAME=FILE"}, "--systems": ", ".join(SYSTEMS),
-           "--rows": ", ".join(ROWS), "--rounds": 3, "--seconds": 2.0, "--warm-up": 60.0, "--rate": RATE,
+           "--rows": ", ".join(ROWS), "--rounds": 5, "--seconds": 3.0, "--warm-up": 240.0, "--rate": RATE,
            "--port-offset": 12000, "--dir": str(WORK), "--report": "", "--write": False}
 
 
@@ -42,10 +44,10 @@ def choose(flag: str, text: str, known: list[str]) -> list[str]:
 
 
 def build_packaged() -> Path:
-    note("building the packages (the first time takes minutes)")
+    note("building the packages (this compiles RaftMQ twice)")
     arch = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
     with new_folder() as folder:
-        run(REPOSITORY / "scripts/release", "--arch", arch, "--out", folder)
+        run(REPOSITORY / "scripts/release", "--arch", arch, "--train", "--out", folder)
         archive = next(folder.glob(f"raftmq-*-linux-{arch}.tar.gz"))
         member = f"{archive.name.removesuffix('.tar.gz')}/raftmq"
         run("tar", "-xf", archive, "-C", folder, member)
@@ -65,22 +67,18 @@ def find_binaries(named: list[str] | None) -> dict[str, Path]:
     return binaries
 
 
-def run_in_turn(runner: Runner, binaries: dict[str, Path], peers: list[str], rounds: int) -> None:
-    """The other systems run once, as their warm-up is long. They stand between the rounds of RaftMQ."""
-    others = []
-    if runner.rows_of("remoting") or runner.rows_of("generator"):
-        others = [partial(runner.run_rocketmq, name) for name in peers if name in ROCKETMQ]
-    if (topics := [name for name in peers if name not in ROCKETMQ]) and runner.rows_of("kafka"):
-        others.insert(1, partial(runner.run_kafka, topics))
-    names = list(binaries)
-    for number in range(rounds):
-        for name in names:
-            runner.run_raftmq(name, binaries[name], number)
-        names = names[1:] + names[:1]
-        if others:
-            others.pop(0)()
-    for run_other in others:
-        run_other()
+def run_matches(runner: Runner, binaries: dict[str, Path], peers: list[str]) -> None:
+    """The binaries meet each other, and then the first binary meets each other system."""
+    first = dict(list(binaries.items())[:1])
+    for sharing_a_group in (["remoting", "generator"], ["grpc"]):
+        if binaries and (clients := list(filter(runner.rows_of, sharing_a_group))):
+            runner.compare_binaries(binaries, clients)
+    if not runner.rows_of("remoting"):
+        return
+    for name in filter(ROCKETMQ.__contains__, peers):
+        runner.compare_with_rocketmq(first, name)
+    if topics := [name for name in peers if name not in ROCKETMQ]:
+        runner.compare_with_kafka(first, topics)
 
 
 def measure(args: Namespace) -> Path:
@@ -99,7 +97,7 @@ def measure(args: Namespace) -> Path:
         runner.record("settings", binaries={name: str(file) for name, file in ours.items()}, peers=peers,
                       rows=row_names, rounds=args.rounds, seconds=args.seconds, rate=args.rate,
                       cores=len(os.sched_getaffinity(0)))
-        run_in_turn(runner, ours, peers, args.rounds)
+        run_matches(runner, ours, peers)
     return results
 
 
@@ -108,6 +106,8 @@ def main(args: Namespace) -> None:
     section = Section(results)
     if not section.select(kind="sample"):
         raise Failure("nothing was measured: the systems have failed, or have none of these rows")
-    publish(section.text(), "bench-applications", args.write)
+    print(section.details(), flush=True)
+    for marker, text in section.summaries(args.write):
+        publish(text, marker, args.write)
     if section.select(kind="failure"):
         raise Failure(f"not all systems have finished; {results} has the reasons")
