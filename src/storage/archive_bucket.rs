@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fmt, io};
 
 use anyhow::Context;
@@ -14,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
 use raftmq_broker::archive::{Bucket, BucketError, BucketFuture, Parts};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -22,13 +21,13 @@ use tokio::sync::mpsc;
 use super::bucket_settings::{BodyHash, open_bucket};
 use super::directory;
 use super::errors::{self, Diagnosis};
+use super::files::Files;
 use super::place::Place;
 use super::worker::Worker;
 
 const PARTS_AT_ONCE: usize = 3;
-/// Callers repeat what fails, so retries only bridge a closed connection or a single error.
-const RETRIES_MAX: usize = 2;
-const RETRY_TIME: Duration = Duration::from_secs(3);
+/// Callers limit the time of a request and repeat what fails, so retries only bridge a closed connection or a few errors.
+const RETRIES_MAX: usize = 3;
 
 /// Checks the login, but makes no request.
 pub(crate) fn open(place: &Place) -> anyhow::Result<Arc<dyn Bucket>> {
@@ -37,7 +36,7 @@ pub(crate) fn open(place: &Place) -> anyhow::Result<Arc<dyn Bucket>> {
 
 struct ArchiveBucket {
     name: String,
-    store: Arc<dyn ObjectStore>,
+    files: Arc<Files>,
     prefix: ObjectPath,
     /// `None` for S3.
     root: Option<PathBuf>,
@@ -46,18 +45,16 @@ struct ArchiveBucket {
 
 impl ArchiveBucket {
     fn new(place: &Place) -> anyhow::Result<Self> {
-        let (store, prefix, root) = match place {
+        let (files, prefix, root) = match place {
             Place::Bucket { bucket, prefix } => {
-                let retry =
-                    RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME, ..Default::default() };
-                (open_bucket(bucket, retry, BodyHash::WithoutTls)?, prefix.clone(), None)
+                (open_bucket(bucket, RETRIES_MAX, BodyHash::WithoutTls)?, prefix.clone(), None)
             }
             Place::Directory(root) => {
-                let files: Arc<dyn ObjectStore> = Arc::new(LocalFileSystem::new());
+                let files = Files::of_directory(LocalFileSystem::new());
                 (files, ObjectPath::from_absolute_path(root)?, Some(root.clone()))
             }
         };
-        Ok(Self { name: place.to_string(), worker: Worker::start(root.is_none())?, store, prefix, root })
+        Ok(Self { name: place.to_string(), worker: Worker::start(root.is_none())?, files, prefix, root })
     }
 
     fn request<'a>(&'a self, verb: &'a str, key: &'a str) -> Result<Request<'a>, BucketError> {
@@ -110,7 +107,7 @@ struct Request<'a> {
 
 impl Request<'_> {
     fn target(&self) -> (Arc<dyn ObjectStore>, ObjectPath) {
-        (self.bucket.store.clone(), self.path.clone())
+        (self.bucket.files.store().clone(), self.path.clone())
     }
 
     fn error(&self, (variant, text): Diagnosis) -> BucketError {
@@ -145,8 +142,10 @@ impl Request<'_> {
     }
 
     async fn read(self, range: Range<u64>) -> Result<Bytes, BucketError> {
-        let (store, path) = self.target();
-        let read = self.run(async move { store.get_range(&path, range).await }.boxed()).await;
+        let files = self.bucket.files.clone();
+        let path = self.path.clone();
+        let read = self.run(async move { files.read_range(&path, range).await }.boxed()).await;
+        let read = read.and_then(|bytes| bytes.ok_or_else(|| self.error(errors::too_short())));
         if matches!(read, Err(BucketError::Missing(_))) {
             self.in_directory(directory::check_mounted).await?;
         }
@@ -206,8 +205,9 @@ impl Request<'_> {
     }
 
     async fn put(&self, content: Bytes) -> Result<(), BucketError> {
-        let (store, path) = self.target();
-        self.run(async move { store.put(&path, content.into()).await.map(drop) }.boxed()).await
+        let files = self.bucket.files.clone();
+        let path = self.path.clone();
+        self.run(async move { files.put(&path, content).await }.boxed()).await
     }
 
     async fn delete(self) -> Result<(), BucketError> {
@@ -265,6 +265,7 @@ impl Drop for Upload {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::time::Duration;
 
     use futures_util::stream;
 

@@ -2,13 +2,21 @@
 //! end uses the role of the instance, which may have other rights than the operator has meant to use.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use object_store::{ClientConfigKey, RetryConfig};
 
-/// The time limit for one request to a bucket. It lets a part of the log pass at 1 Mbit/s.
-const REQUEST_TIMEOUT: &str = "200s";
+use super::bucket_address::{BucketAddress, STYLE_VARIABLE, is_true};
+use super::files::Files;
+use super::place::BucketName;
+
+/// The time limit for one attempt of a request. It lets a part of the log pass at 1 Mbit/s.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(200);
+/// The library repeats a request only within this time from the start of its first attempt. So this has to be longer than the
+/// slowest attempt, or a slow upload would never be repeated.
+const RETRY_TIME_MAX: Duration = REQUEST_TIME_MAX.saturating_add(Duration::from_secs(30));
 
 /// The variables of each kind of login, in the order in which the library tries the kinds.
 const LOGINS: [&[&str]; 5] = [
@@ -28,81 +36,82 @@ pub(super) enum BodyHash {
 
 /// Connects to a bucket with the settings in the variables `AWS_...`.
 pub(super) fn open_bucket(
-    bucket: &str,
-    retry: RetryConfig,
+    bucket: &BucketName,
+    retries_max: usize,
     hash: BodyHash,
-) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    let builder = AmazonS3Builder::from_env();
-    let variable = |name: &str| builder.get_config_value(&name.to_ascii_lowercase().parse().ok()?);
-    check_bucket_settings(variable)?;
-    raftmq_tls::install_default_provider();
-    let skips_hash = hash == BodyHash::WithoutTls
-        && !endpoint_of(variable).starts_with("http://")
-        && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none();
-    let builder = if uses_only_plain_text(variable) {
-        // The client would refuse to start on a system without certificates of authorities.
-        builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true")
-    } else {
-        builder
+) -> anyhow::Result<Arc<Files>> {
+    let mut builder = AmazonS3Builder::from_env();
+    let given = builder.clone();
+    let variable = |name: &str| match name {
+        // The library does not tell `false` from a missing value.
+        STYLE_VARIABLE => std::env::var(name).ok(),
+        _ => given.get_config_value(&name.to_ascii_lowercase().parse().ok()?),
     };
-    let builder = if skips_hash { builder.with_unsigned_payload(true) } else { builder };
+    let address = check_bucket_settings(bucket, variable)?;
+    raftmq_tls::install_default_provider();
+    let is_plain_text = address.is_plain_text();
+    if hash == BodyHash::WithoutTls && !is_plain_text && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none() {
+        builder = builder.with_unsigned_payload(true);
+    }
+    // The client would refuse to start on a system without certificates of authorities. Other logins than keys ask further
+    // servers, which may use TLS.
+    if is_plain_text && variable("AWS_ACCESS_KEY_ID").is_some() {
+        builder =
+            builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates), "true");
+    }
+    if let Some(url) = address.url {
+        // With this style, the library adds nothing to the URL.
+        builder =
+            builder.with_config(AmazonS3ConfigKey::S3Endpoint, url).with_virtual_hosted_style_request(true);
+    }
     let builder = builder
-        .with_bucket_name(bucket)
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT)
+        .with_bucket_name(&bucket.name)
+        .with_region(address.region)
+        .with_config(
+            AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
+            format!("{}s", REQUEST_TIME_MAX.as_secs()),
+        )
         // Some services lack the request that deletes several files.
         .with_disable_bulk_delete(true)
-        .with_retry(retry);
-    Ok(Arc::new(builder.build().context("use the variables AWS_... and the package ca-certificates")?))
-}
-
-fn endpoint_of(variable: impl Fn(&str) -> Option<String>) -> String {
-    variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT")).unwrap_or_default()
-}
-
-/// Other logins than keys ask further servers, which may use TLS.
-fn uses_only_plain_text(variable: impl Fn(&str) -> Option<String>) -> bool {
-    endpoint_of(&variable).starts_with("http://") && variable("AWS_ACCESS_KEY_ID").is_some()
+        .with_retry(RetryConfig {
+            max_retries: retries_max,
+            retry_timeout: RETRY_TIME_MAX,
+            ..RetryConfig::default()
+        });
+    Files::of_bucket(builder).context("use the variables AWS_... and the package ca-certificates")
 }
 
 /// Fails unless the first login that has any variable is complete, and plain text is used only on request.
-fn check_bucket_settings(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<()> {
+fn check_bucket_settings(
+    bucket: &BucketName,
+    variable: impl Fn(&str) -> Option<String>,
+) -> anyhow::Result<BucketAddress> {
     let login = LOGINS.iter().find(|names| names.iter().any(|name| variable(name).is_some())).context(
         "there is no login for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
-         and AWS_ENDPOINT for a service other than Amazon's",
+         also if the service is not Amazon's",
     )?;
     let is_missing = |name: &&&str| variable(name).is_none_or(|value| value.trim().is_empty());
     if let Some(missing) = login.iter().find(is_missing) {
         let all = login.join(" and ");
         bail!("the login for the bucket lacks {missing}: set it, or unset {all} to use another login");
     }
-    check_syntax(&variable)?;
-    let endpoint = endpoint_of(&variable);
-    ensure!(
-        !endpoint.starts_with("http://") || variable("AWS_ALLOW_HTTP").is_some_and(|value| value != "false"),
-        "{endpoint} does not encrypt the messages: use https, or set AWS_ALLOW_HTTP=true"
-    );
-    Ok(())
-}
-
-/// The library panics at the first request if a value does not fit into a URL or a header.
-fn check_syntax(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<()> {
-    for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION"] {
+    // The library panics at the first request if a value does not fit into a header.
+    for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
         let is_word = variable(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
         ensure!(is_word, "{name} has a space, a line break or a character beyond ASCII: remove it");
     }
-    let is_url = |text: String| {
-        text.parse::<hyper::Uri>().is_ok()
-            && reqwest::Url::parse(&text).is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
-    };
-    for name in ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT"] {
-        ensure!(variable(name).is_none_or(is_url), "{name} is no URL: expected https://HOST[:PORT]");
-    }
-    Ok(())
+    let address = BucketAddress::of(bucket, &variable)?;
+    ensure!(
+        !address.is_plain_text() || variable("AWS_ALLOW_HTTP").is_some_and(|value| is_true(&value)),
+        "an address with http:// does not encrypt the messages: use https, or set AWS_ALLOW_HTTP=true"
+    );
+    Ok(address)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::place::Place;
 
     /// Checks assignments such as `ROLE_ARN=x`, and returns the error.
     fn error_of(assignments: &str) -> Option<String> {
@@ -111,7 +120,8 @@ mod tests {
             let mut given = assignments.split(' ').filter_map(|assignment| assignment.split_once('='));
             given.find(|(own, _)| name == format!("AWS_{own}")).map(|(_, value)| value.to_owned())
         };
-        check_bucket_settings(variable).err().map(|error| error.to_string())
+        let Ok(Place::Bucket { bucket, .. }) = Place::parse("s3://bucket") else { panic!() };
+        check_bucket_settings(&bucket, variable).err().map(|error| error.to_string())
     }
 
     #[test]

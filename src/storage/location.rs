@@ -6,29 +6,29 @@ use std::collections::BTreeMap;
 use std::iter::once;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt};
 use raftmq_admin::is_plain_name;
 use raftmq_api::text::quoted;
 
 use super::bucket_settings::{BodyHash, open_bucket};
 use super::errors;
+use super::files::Files;
 use super::open_directory::OpenDirectory;
 use super::place::Place;
 use crate::node::private_data::restrict;
 
-/// A failed request to a bucket is repeated for this long.
-const RETRY_TIME: Duration = Duration::from_secs(30);
+/// A failed request to a bucket is repeated this often, with pauses that grow from 0.1 s to at most 15 s.
+const RETRIES_MAX: usize = 10;
 
 /// A folder of files that are written and read whole.
 #[derive(Clone)]
 pub(crate) struct Location {
-    store: Arc<dyn ObjectStore>,
+    files: Arc<Files>,
     /// The directory that was opened, which takes all writes. A bucket has none.
     root: Option<Arc<OpenDirectory>>,
     prefix: Path,
@@ -37,14 +37,13 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    /// Opens a directory or `s3://BUCKET/PREFIX`. With `may_create`, a missing directory is created, for its owner alone.
+    /// Opens a directory or a bucket. With `may_create`, a missing directory is created, for its owner alone.
     pub(crate) fn open(name: &str, may_create: bool) -> anyhow::Result<Self> {
         let place = Place::parse(name)
             .map_err(|expected| anyhow!("{} is no place for a backup: name {expected}", quoted(name)))?;
-        let (store, root, prefix): (Arc<dyn ObjectStore>, _, _) = match place {
+        let (files, root, prefix) = match place {
             Place::Bucket { bucket, prefix } => {
-                let retry = RetryConfig { retry_timeout: RETRY_TIME, ..RetryConfig::default() };
-                (open_bucket(&bucket, retry, BodyHash::Always)?, None, prefix)
+                (open_bucket(&bucket, RETRIES_MAX, BodyHash::Always)?, None, prefix)
             }
             Place::Directory(_) => {
                 if may_create {
@@ -55,10 +54,10 @@ impl Location {
                 let opening = || format!("open the directory {name}");
                 let root = OpenDirectory::open(name.as_ref()).with_context(opening)?;
                 let files = LocalFileSystem::new_with_prefix(name).with_context(opening)?;
-                (Arc::new(files.with_fsync(true)), Some(Arc::new(root)), Path::default())
+                (Files::of_directory(files.with_fsync(true)), Some(Arc::new(root)), Path::default())
             }
         };
-        Ok(Self { store, root, prefix, name: name.trim_end_matches('/').to_owned() })
+        Ok(Self { files, root, prefix, name: name.trim_end_matches('/').to_owned() })
     }
 
     /// Returns the folder of a broker group.
@@ -80,23 +79,34 @@ impl Location {
 
     /// Returns the names of the folders in this one.
     pub(crate) async fn folders(&self) -> anyhow::Result<Vec<String>> {
-        let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
+        let listed = self.files.store().list_with_delimiter(Some(&self.prefix)).await;
         let folders = listed.map_err(|error| self.error("list", &self.name, error))?.common_prefixes;
         Ok(folders.iter().filter_map(|path| Some(path.filename()?.to_owned())).collect())
     }
 
     /// Returns the length of each file in this folder, by name.
     pub(crate) async fn files(&self) -> anyhow::Result<BTreeMap<String, u64>> {
-        let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
+        let listed = self.files.store().list_with_delimiter(Some(&self.prefix)).await;
         let files = listed.map_err(|error| self.error("list", &self.name, error))?.objects;
         Ok(files.iter().filter_map(|file| Some((file.location.filename()?.to_owned(), file.size))).collect())
     }
 
     /// Returns the content of a file, or `None` if it does not exist.
     pub(crate) async fn read(&self, file: &str) -> anyhow::Result<Option<Bytes>> {
-        match async { self.store.get(&self.path_of(file)).await?.bytes().await }.await {
+        match async { self.files.store().get(&self.path_of(file)).await?.bytes().await }.await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             read => read.map(Some).map_err(|error| self.error("read", &self.name_of(file), error)),
+        }
+    }
+
+    /// Returns true if a file cannot be read before it is restored from a cold storage class. A listing does not show that.
+    pub(crate) async fn is_frozen(&self, file: &str) -> anyhow::Result<bool> {
+        if self.root.is_some() {
+            return Ok(false);
+        }
+        match self.files.read_range(&self.path_of(file), 0..1).await {
+            Err(error) if errors::is_frozen(&error) => Ok(true),
+            read => read.map(|_| false).map_err(|error| self.error("read", &self.name_of(file), error)),
         }
     }
 
@@ -107,13 +117,12 @@ impl Location {
             let writing = tokio::task::spawn_blocking(move || root.write(path.as_ref(), once(Ok(content))));
             return writing.await?.with_context(|| format!("write {}", self.name_of(file)));
         }
-        let written = self.store.put(&path, content.into()).await;
-        written.map(drop).map_err(|error| self.error("write", &self.name_of(file), error))
+        self.files.put(&path, content).await.map_err(|error| self.error("write", &self.name_of(file), error))
     }
 
     /// Removes a file, if it exists.
     pub(crate) async fn remove(&self, file: &str) -> anyhow::Result<()> {
-        match self.store.delete(&self.path_of(file)).await {
+        match self.files.store().delete(&self.path_of(file)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             removed => removed.map_err(|error| self.error("remove", &self.name_of(file), error)),
         }

@@ -3,14 +3,25 @@
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 
+use super::vendor::VendorHost;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// The path is absolute.
     Directory(PathBuf),
     Bucket {
-        bucket: String,
+        bucket: BucketName,
         prefix: object_store::path::Path,
     },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BucketName {
+    pub(super) name: String,
+    /// The URL of the service. Without it, the variables `AWS_...` name the service.
+    pub(super) endpoint: Option<String>,
+    /// The URL of the bucket, as the user has written it.
+    url: String,
 }
 
 impl Place {
@@ -26,16 +37,35 @@ impl Place {
         } else {
             normalized(text.as_ref()).map(Self::Directory)
         };
-        place.ok_or("a directory or s3://BUCKET/PREFIX")
+        place.ok_or("a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix")
     }
 
     fn of_url(url: &str) -> Option<Self> {
-        let rest = url.strip_prefix("s3://")?;
-        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let (scheme, rest) = url.split_once("://")?;
+        let (host, path) = first_step(rest);
+        let in_host = VendorHost::parse(host).and_then(|vendor| Some((vendor.bucket?, vendor.service)));
+        let endpoint = |service: &str| Some(format!("{scheme}://{service}"));
+        let (bucket, prefix) = match (scheme, in_host) {
+            ("s3", _) => {
+                (BucketName { name: host.to_owned(), endpoint: None, url: format!("s3://{host}") }, path)
+            }
+            // A login in the URL would appear in the log and in the metrics.
+            ("http" | "https", _) if host.is_empty() || url.contains(['@', '?', '#']) => return None,
+            ("http" | "https", Some((name, service))) => {
+                let url = format!("{scheme}://{host}");
+                (BucketName { name: name.to_owned(), endpoint: endpoint(service), url }, path)
+            }
+            ("http" | "https", None) => {
+                let (name, prefix) = first_step(path);
+                let url = format!("{scheme}://{host}/{name}");
+                (BucketName { name: name.to_owned(), endpoint: endpoint(host), url }, prefix)
+            }
+            _ => return None,
+        };
         let prefix = object_store::path::Path::parse(prefix).ok()?;
-        let is_name = bucket.starts_with(|c: char| c != '.')
-            && bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-        is_name.then(|| Self::Bucket { bucket: bucket.to_owned(), prefix })
+        let is_name = bucket.name.starts_with(|c: char| c != '.')
+            && bucket.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        is_name.then_some(Self::Bucket { bucket, prefix })
     }
 
     pub(crate) fn is_within(&self, dir: &Path) -> bool {
@@ -48,10 +78,15 @@ impl fmt::Display for Place {
         match self {
             Self::Directory(path) => write!(f, "{}", path.display()),
             Self::Bucket { bucket, prefix } => {
-                f.write_str(format!("s3://{bucket}/{prefix}").trim_end_matches('/'))
+                f.write_str(format!("{}/{prefix}", bucket.url).trim_end_matches('/'))
             }
         }
     }
+}
+
+/// Splits a path at its first slash.
+fn first_step(path: &str) -> (&str, &str) {
+    path.split_once('/').unwrap_or((path, ""))
 }
 
 /// Returns an absolute path without `..`.

@@ -31,6 +31,8 @@ const PROGRESS_BYTES: u64 = 1 << 30;
 const ATTEMPTS: usize = 3;
 /// This many parts are written at the same time, while the next one is read.
 const WRITES_AT_ONCE: usize = 3;
+/// This many parts of an earlier backup are checked at the same time.
+const CHECKS_AT_ONCE: usize = 32;
 const TOO_SLOW_REMEDY: &str = "leave out --rate, or use a faster place";
 const ARCHIVE_NOTICE: &str = "the backup has the local log and the list of archived objects, but not these \
     objects: a restored node needs the same --archive";
@@ -40,7 +42,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BackupArgs {
-    /// A directory, or s3://BUCKET/PREFIX. If it has a backup of the same group, only what is new is copied
+    /// A directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix. If it has a backup of the same group, only what is new is copied
     #[arg(value_name = "PLACE")]
     place: String,
     #[command(flatten)]
@@ -261,6 +263,17 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
     let Manifest { start, parts, .. } = earlier.max_by_key(Manifest::end).unwrap_or_default();
     let (start, files) = (start.max(log.begins_at), location.files().await?);
     let parts = parts.into_iter().filter(|part| part.start >= start);
+    let mut parts: Vec<_> =
+        parts.take_while(|part| files.get(&part.file_name()) == Some(&part.len())).collect();
+    if let Some(frozen) = first_frozen(location, &parts).await? {
+        print_line(format_args!(
+            "{}: {} is in a storage class without instant reads, so the backup is written again from there. To avoid that, \
+             leave the backup out of the bucket's lifecycle rules",
+            log.broker_name,
+            location.name_of(&parts[frozen].file_name())
+        ))?;
+        parts.truncate(frozen);
+    }
     Ok(Manifest {
         cluster: log.cluster.clone(),
         broker_name: log.broker_name.clone(),
@@ -268,9 +281,22 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
         segment_bytes: log.segment_bytes,
         has_archive: log.has_archive,
         start,
-        parts: parts.take_while(|part| files.get(&part.file_name()) == Some(&part.len())).collect(),
+        parts,
         ..Manifest::default()
     })
+}
+
+/// Returns the position of the first part that a restore could not read.
+async fn first_frozen(location: &Location, parts: &[Part]) -> anyhow::Result<Option<usize>> {
+    let names = Vec::from_iter(parts.iter().map(Part::file_name));
+    let checks = Vec::from_iter(names.iter().map(|name| location.is_frozen(name)));
+    let mut answers = stream::iter(checks).buffered(CHECKS_AT_ONCE).enumerate();
+    while let Some((at, is_frozen)) = answers.next().await {
+        if is_frozen? {
+            return Ok(Some(at));
+        }
+    }
+    Ok(None)
 }
 
 /// Makes `manifest` the complete backup, and removes the files of expired segments.

@@ -27,7 +27,7 @@ const REVOCATION_NOTICE: &str = "if you restore the whole cluster, the users and
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {
-    /// The place that `raftmq backup` was given: a directory, or s3://BUCKET/PREFIX
+    /// The place that `raftmq backup` was given: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix
     #[arg(value_name = "PLACE")]
     place: String,
     /// The data directory to create. For additional groups of a node it is groups/NAME in the node's directory

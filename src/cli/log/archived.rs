@@ -20,7 +20,7 @@ use crate::storage::place::Place;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ArchivedArgs {
-    /// The nodes' --archive: a directory, or s3://BUCKET/PREFIX
+    /// The nodes' --archive: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix
     #[arg(value_name = "URL")]
     archive: String,
     /// The topic, which may be deleted

@@ -39,7 +39,7 @@ pub(crate) struct LogArgs {
     dir: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArgs,
-    /// A backup: a directory, or s3://BUCKET/PREFIX
+    /// A backup: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix
     #[arg(long, global = true, value_name = "PLACE")]
     backup: Option<String>,
     /// The broker name of one of the groups in the node or the backup

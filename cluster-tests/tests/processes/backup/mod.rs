@@ -4,6 +4,7 @@ mod archive;
 mod bucket;
 mod keeping;
 mod topic;
+mod vendors;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,7 +28,7 @@ use serde_json::Value;
 
 use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::{SERVING_ACKS_MIN, TIMEOUT};
-use bucket::{ACCESS_KEY, Bucket};
+use bucket::{ACCESS_KEY, Bucket, MINIO};
 
 /// A group with small segments, and a folder from which an operator works with it.
 struct Site {
@@ -339,7 +340,7 @@ fn lone_node(ports: &PortBlock, dir: &str) -> String {
 
 #[test]
 fn deleted_topic_is_read_from_a_bucket_while_its_group_runs() {
-    let (mut site, bucket) = (Site::start(), Bucket::start());
+    let (mut site, bucket) = (Site::start(), Bucket::start(MINIO));
     site.fill("Orders");
     site.manage("topic delete Orders --yes", "");
     let backup = format!("backup s3://bucket/nightly {}", site.admin(1));
@@ -351,7 +352,7 @@ fn deleted_topic_is_read_from_a_bucket_while_its_group_runs() {
     site.folder.expect(&backup, 1, "InvalidAccessKeyId: check the login");
     site.folder.set_variable("AWS_ACCESS_KEY_ID", ACCESS_KEY);
     site.folder.expect(&backup, 0, "s3://bucket/nightly/broker-a is complete");
-    assert!(bucket.objects.lock().unwrap().contains_key("nightly/broker-a/backup.json"));
+    assert!(bucket.content().objects.contains_key("nightly/broker-a/backup.json"));
 
     let entries = site.folder.expect("log entries --backup s3://bucket/nightly --json", 0, "");
     let deletion: Value =
