@@ -15,8 +15,8 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_message::record::RecordView;
 use raftmq_message::topic::reply_topic;
 use raftmq_remoting::body::{
-    AssignmentQuery, BatchAckRequest, HeartbeatData, LiteSubscriptionRequest, LockBatchRequest,
-    SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList,
+    AssignmentQuery, BatchAckRequest, GroupDeletionList, HeartbeatData, LiteSubscriptionRequest,
+    LockBatchRequest, SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList, TopicList,
 };
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::SendHeader;
@@ -307,6 +307,14 @@ fn for_each_need_of_body(
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => {
             let groups = parse::<SubscriptionGroupList>(command)?.group_config_list;
             groups.iter().try_for_each(|group| require_group(state, group, actions, require))?;
+        }
+        request::DELETE_TOPIC_IN_BROKER_LIST => {
+            let topics = parse::<TopicList>(command)?.topic_list;
+            topics.iter().try_for_each(|topic| require_topic(state, topic, None, actions, &mut *require))?;
+        }
+        request::DELETE_SUBSCRIPTION_GROUP_LIST => {
+            let groups = parse::<GroupDeletionList>(command)?.group_name_list;
+            groups.iter().try_for_each(|group| require(Need::group(group, actions)))?;
         }
         _ => require(Need::SuperUser)?,
     }

@@ -382,6 +382,20 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         ordered!(topic_config::delete_topic),
     ),
     RequestSpec::new(
+        DELETE_TOPIC_IN_BROKER_LIST,
+        Leader,
+        (NamedInBody, &[Delete]),
+        ordered!(topic_config::delete_topic_list),
+    )
+    .with_body_max(SETTINGS_BYTES_MAX),
+    RequestSpec::new(
+        UPDATE_AND_CREATE_STATIC_TOPIC,
+        Leader,
+        (Topic, &[Create]),
+        ordered!(topic_config::put_static_topic),
+    )
+    .with_body_max(SETTINGS_BYTES_MAX),
+    RequestSpec::new(
         GET_ALL_TOPIC_CONFIG,
         Any,
         (AllTopics, &[List]),
@@ -415,6 +429,13 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         (Group, &[Delete]),
         ordered!(group_config::delete_group),
     ),
+    RequestSpec::new(
+        DELETE_SUBSCRIPTION_GROUP_LIST,
+        Leader,
+        (NamedInBody, &[Delete]),
+        ordered!(group_config::delete_group_list),
+    )
+    .with_body_max(SETTINGS_BYTES_MAX),
     // Administration of consumer groups.
     RequestSpec::new(
         INVOKE_BROKER_TO_RESET_OFFSET,
@@ -607,10 +628,6 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::unsupported(
         REMOVE_BROKER,
         "a process serves only the groups that it is started with: see --group",
-    ),
-    RequestSpec::unsupported(
-        UPDATE_AND_CREATE_STATIC_TOPIC,
-        "static topics and logical queues are not supported",
     ),
     RequestSpec::unsupported(CHECK_ROCKSDB_CQ_WRITE_PROGRESS, "this broker does not use RocksDB"),
     RequestSpec::unsupported(EXPORT_ROCKSDB_CONFIG_TO_JSON, "this broker does not use RocksDB"),

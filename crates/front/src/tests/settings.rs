@@ -50,6 +50,54 @@ async fn missing_features_are_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn static_topic_is_an_ordinary_one_unless_it_is_spread_or_remapped() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    let own = f.broker.context.config.broker_name.as_str();
+    let place = |broker: &str, id: u32| format!(r#"{{"bname":"{broker}","queueId":{id},"logicOffset":0}}"#);
+    for (topic, total, places, is_created) in [
+        ("Whole", 1, place(own, 0), true),
+        ("Spread", 2, place(own, 0), false),
+        ("Renumbered", 1, place(own, 1), false),
+        ("Remapped", 1, format!("{},{}", place("other", 0), place(own, 0)), false),
+    ] {
+        let body = format!(r#"{{"totalQueues":{total},"hostedQueues":{{0:[{places}]}}}}"#);
+        let command = Command::request(request::UPDATE_AND_CREATE_STATIC_TOPIC, put_topic(topic, []).ext);
+        let answer = client.call(command.with_body(body.into_bytes())).await;
+        assert_eq!(f.state.topics.has(topic), is_created, "{answer:?}");
+        assert_eq!(answer.remark.is_some_and(|remark| remark.contains("cannot be remapped")), !is_created);
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lists_of_topics_and_groups_are_deleted_despite_refused_ones() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    let with_body = |code, body: &str| Command::request(code, Ext::new()).with_body(body.as_bytes().to_vec());
+    for topic in ["A", "B", "C"] {
+        client.call_ok(put_topic(topic, [])).await;
+    }
+    for group in ["keeps", "cleans"] {
+        let config = format!(r#"{{"groupName":"{group}"}}"#);
+        client.call_ok(with_body(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, &config)).await;
+        let commit = [("consumerGroup", group), ("topic", "C"), ("queueId", "0"), ("commitOffset", "0")];
+        client.call_ok(request_with_fields(request::UPDATE_CONSUMER_OFFSET, commit)).await;
+        wait_until(|| f.state.offsets.get(group, "C", 0).is_some()).await;
+    }
+    let topics = r#"{"topicList":["A","TBW102","Missing","B"]}"#;
+    let answer = client.call(with_body(request::DELETE_TOPIC_IN_BROKER_LIST, topics)).await;
+    assert!(answer.remark.as_ref().is_some_and(|remark| remark.starts_with("1 of 4 refused")), "{answer:?}");
+    assert_eq!(["A", "B", "C", "TBW102"].map(|name| f.state.topics.has(name)), [false, false, true, true]);
+    for body in [r#"{"groupNameList":["keeps"]}"#, r#"{"groupNameList":["cleans"],"cleanOffset":true}"#] {
+        client.call_ok(with_body(request::DELETE_SUBSCRIPTION_GROUP_LIST, body)).await;
+    }
+    let remains = |group| (f.state.groups.get(group).is_some(), f.state.offsets.get(group, "C", 0));
+    assert_eq!(["keeps", "cleans"].map(remains), [(false, Some(0)), (false, None)]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settings_without_an_effect_are_refused() {
     let f = Fixture::start().await;
     let mut client = f.client().await;

@@ -151,6 +151,8 @@ pub mod request {
         AUTH_GET_ACL = 3009;
         AUTH_LIST_ACL = 3010;
         SWITCH_TIMER_ENGINE = 5001;
+        DELETE_TOPIC_IN_BROKER_LIST = 5002;
+        DELETE_SUBSCRIPTION_GROUP_LIST = 5003;
         // A RaftMQ extension, by which a name server fetches the users of a group.
         GET_USER_DIRECTORY = 100_004;
         // RaftMQ extensions, by which a node has another one execute its part of an operator's query or action.

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use raftmq_broker::metadata::{AttributeChanges, GroupChange, GroupDeletion};
 use raftmq_broker::state::{GroupSubscription, RetryPolicy, SubscriptionGroup};
 use raftmq_remoting::body::{
-    CustomizedRetryPolicy, DataVersion, ExponentialRetryPolicy, GroupRetryPolicy, SimpleSubscriptionData,
-    SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper,
+    CustomizedRetryPolicy, DataVersion, ExponentialRetryPolicy, GroupDeletionList, GroupRetryPolicy,
+    SimpleSubscriptionData, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper,
 };
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{DeleteGroupHeader, GroupConfigHeader};
@@ -160,6 +160,18 @@ pub(crate) async fn delete_group(context: &GroupContext, command: &Command) -> H
     let with_offsets = header.clean_offset || header.remove_offset;
     context.delete_group(GroupDeletion { name: &header.group_name, with_offsets }).await?;
     Reply::empty()
+}
+
+/// Handles request 5003: deletes consumer groups, continuing after any that is refused.
+pub(crate) async fn delete_group_list(context: &GroupContext, command: &Command) -> HandlerResult {
+    let list: GroupDeletionList = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("list of consumer groups: {error}")))?;
+    let mut refusals = Vec::new();
+    for name in &list.group_name_list {
+        let deleted = context.delete_group(GroupDeletion { name, with_offsets: list.clean_offset }).await;
+        refusals.extend(deleted.err().map(Refusal::from));
+    }
+    reply_to_list(list.group_name_list.len(), refusals)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raftmq_broker::metadata::{AttributeChanges, PermissionChange, TopicChange, TopicDeletion};
 use raftmq_broker::state::FilterType;
-use raftmq_remoting::body::{TopicConfig, TopicConfigList, TopicFilterType};
+use raftmq_remoting::body::{StaticTopicMapping, TopicConfig, TopicConfigList, TopicFilterType, TopicList};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{CreateTopicHeader, TopicHeader};
 use raftmq_remoting::{Command, fastjson};
@@ -25,6 +25,32 @@ pub(crate) async fn put_topic_list(context: &GroupContext, command: &Command) ->
     let list: TopicConfigList =
         fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("topic settings: {error}")))?;
     put_topics(context, list.topic_config_list).await
+}
+
+/// Handles request 513: creates a static topic whose queues are all on this broker group, which is the same as an ordinary topic.
+pub(crate) async fn put_static_topic(context: &GroupContext, command: &Command) -> HandlerResult {
+    let mapping = fastjson::parse::<StaticTopicMapping>(&command.body);
+    if !mapping.is_ok_and(|mapping| is_ordinary(&mapping, &context.config.broker_name)) {
+        return Err(Refusal::new(
+            response::REQUEST_CODE_NOT_SUPPORTED,
+            "static topics are supported only with all queues on one broker group, and cannot be remapped: create an ordinary \
+             topic with this name instead",
+        ));
+    }
+    put_topic(context, command).await
+}
+
+/// Returns true if every queue of a static topic has always been on this broker group, under its own id and its own offsets.
+fn is_ordinary(mapping: &StaticTopicMapping, broker_name: &str) -> bool {
+    let is_here = |queue_id: i32| match mapping.hosted_queues.get(&queue_id.to_string()).map(Vec::as_slice) {
+        Some([place]) => {
+            place.bname == broker_name
+                && place.queue_id == queue_id
+                && place.logic_offset == place.start_offset
+        }
+        _ => false,
+    };
+    mapping.total_queues > 0 && (0..mapping.total_queues).all(is_here)
 }
 
 /// Creates or updates each topic, continuing after any that is refused.
@@ -96,9 +122,23 @@ fn change_from(config: TopicConfig) -> TopicChange {
 /// RocketMQ 5.x tools send this request to every member in any order and stop at the first error. So a follower forwards it
 /// instead of refusing it.
 pub(crate) async fn delete_topic(context: &GroupContext, command: &Command) -> HandlerResult {
-    let header = TopicHeader::decode(command)?;
-    context.delete_topic(TopicDeletion::new(&header.topic)?).await?;
+    delete_named(context, &TopicHeader::decode(command)?.topic).await
+}
+
+async fn delete_named(context: &GroupContext, topic: &str) -> HandlerResult {
+    context.delete_topic(TopicDeletion::new(topic)?).await?;
     Reply::empty()
+}
+
+/// Handles request 5002: deletes topics, continuing after any that is refused.
+pub(crate) async fn delete_topic_list(context: &GroupContext, command: &Command) -> HandlerResult {
+    let list: TopicList =
+        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("list of topics: {error}")))?;
+    let mut refusals = Vec::new();
+    for topic in &list.topic_list {
+        refusals.extend(delete_named(context, topic).await.err());
+    }
+    reply_to_list(list.topic_list.len(), refusals)
 }
 
 /// Handles request 21: returns the settings of all topics.

@@ -208,6 +208,38 @@ pub struct SubscriptionGroupList {
     pub group_config_list: Vec<SubscriptionGroupConfig>,
 }
 
+/// Body of request 5003: consumer groups to delete.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GroupDeletionList {
+    pub group_name_list: Vec<String>,
+    /// True if the offsets of the consumer groups are deleted too.
+    pub clean_offset: bool,
+}
+
+/// Body of request 513: the queues that one broker has of a static topic.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StaticTopicMapping {
+    /// The number of queues on all brokers.
+    pub total_queues: i32,
+    /// The places that each of this broker's queues has had, by the id under which clients know the queue.
+    pub hosted_queues: BTreeMap<String, Vec<StaticQueuePlace>>,
+}
+
+/// The place of a static topic's queue, from some offset on.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StaticQueuePlace {
+    /// The name of the broker.
+    pub bname: String,
+    pub queue_id: i32,
+    /// The first offset here, as clients count it.
+    pub logic_offset: i64,
+    /// The first offset here, as the broker counts it.
+    pub start_offset: i64,
+}
+
 /// Answer to request 201: the settings of all consumer groups. 5.x clients need `forbidden_table` even if it is empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
