@@ -17,6 +17,7 @@
 //! | `producing` | sends, ends of transactions and recalls |
 //! | `receiving` | receives and their acknowledgements |
 //! | `lite`, `lite_relay` | subscriptions to lite topics, here and at other brokers |
+//! | `spelled_names` | the names of lite topics that a Python client sends letter by letter |
 //! | `pulling` | pulls and offsets |
 //! | `proxy_limits` | the checks of RocketMQ's proxy, which a setting turns on |
 
@@ -38,4 +39,5 @@ mod pulling;
 mod receiving;
 mod routes;
 mod service;
+mod spelled_names;
 mod telemetry;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
+use raftmq_world::RecentMap;
 use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
 
@@ -24,9 +25,10 @@ use crate::state::{LiteGroup, PopCommand, Pops, Subscriber, SubscriptionGroup};
 
 /// Exclusive groups share this many locks, by the hash of their names.
 const TURN_LOCKS: usize = 256;
+const RECENT_MOVES_MAX: usize = 64 * 1024;
 
 /// A place in a lite topic. One outside of its messages stands for the nearest end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChildPosition {
     Offset(u64),
     /// This many messages before the group's offset, or before the end if it has none.
@@ -61,7 +63,9 @@ pub struct LiteService {
     pub(super) pops: Arc<PopService>,
     /// The time since which each of these subscribers has neither been in its group nor subscribed.
     pub(super) absent_since: Mutex<HashMap<Arc<Subscriber>, Instant>>,
-    /// The subscriptions of an exclusive group change one request at a time.
+    /// The time at which a subscription has moved its consumer group, by the hash of the request.
+    pub(super) recent_moves: Mutex<RecentMap<u64, Instant, RECENT_MOVES_MAX>>,
+    /// The subscriptions of an exclusive group change one request at a time, and so do those of a client that name a position.
     pub(super) turns: Vec<Arc<tokio::sync::Mutex<()>>>,
 }
 
@@ -73,7 +77,15 @@ impl LiteService {
         pops: Arc<PopService>,
     ) -> Self {
         let turns = std::iter::repeat_with(Arc::default).take(TURN_LOCKS).collect();
-        Self { replica, dynamic_config, retries, pops, absent_since: Mutex::default(), turns }
+        Self {
+            replica,
+            dynamic_config,
+            retries,
+            pops,
+            absent_since: Mutex::default(),
+            recent_moves: Mutex::default(),
+            turns,
+        }
     }
 
     /// Moves a group in the lite topics with these names, or in all that it is owed, and ends its leases

@@ -3,10 +3,12 @@
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftmq_message::child::is_lite_name;
 use raftmq_raft::Purpose;
 use raftmq_world::hash::hash_of;
+use tokio::time::Instant;
 
 use super::service::{ChildPosition, LiteService};
 use crate::consume::pop::MembersOf;
@@ -14,6 +16,10 @@ use crate::error::{ChildError, Error, NotServing};
 use crate::leader::{Entry, Leadership};
 use crate::limits::{CHILDREN_PER_COMMAND_MAX, CLIENT_ID_LEN_MAX};
 use crate::state::{LiteGroup, LiteSubscriptionCommand, LiteSubscriptions, Subscriber, SubscriptionGroup};
+
+/// Newer clients send a subscription to every broker group, and each of these relays it to the others. The copies arrive within
+/// this time, and only the first one may move the consumer group.
+const COPIES_TIME_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionChange {
@@ -42,21 +48,37 @@ impl LiteService {
     ) -> Result<Vec<Eviction>, Error> {
         let leadership = Leadership::current(&self.replica)?;
         let group = self.group_of(subscriber)?;
-        let turn = if group.lite().is_some_and(|lite| lite.is_exclusive) {
-            Some(self.turns[hash_of(&group.name) as usize % self.turns.len()].clone().lock_owned().await)
-        } else {
-            None
+        let move_key = match change {
+            SubscriptionChange::Add(Some(position)) => Some(hash_of((subscriber, names, position))),
+            _ => None,
+        };
+        let is_exclusive = group.lite().is_some_and(|lite| lite.is_exclusive);
+        let turn = match if is_exclusive { Some(hash_of(&group.name)) } else { move_key } {
+            Some(key) => Some(self.turns[key as usize % self.turns.len()].clone().lock_owned().await),
+            None => None,
         };
         let difference = self.plan(subscriber, &group, change, names, members_of)?;
+        if difference.added.is_empty() && move_key.is_some_and(|key| self.has_just_moved(key)) {
+            return Ok(Vec::new());
+        }
         self.absent_since.lock().remove(subscriber);
         let service = self.clone();
         let subscriber = subscriber.clone();
         // The next request and the receives have to see the change even if the caller has stopped waiting.
         let changing = raftmq_world::spawn(async move {
             let _turn = turn;
-            Box::pin(service.apply(&leadership, &subscriber, &group, change, difference)).await
+            let evictions =
+                Box::pin(service.apply(&leadership, &subscriber, &group, change, difference)).await?;
+            if let Some(key) = move_key {
+                service.recent_moves.lock().insert(key, Instant::now());
+            }
+            Ok(evictions)
         });
         changing.await.unwrap_or(Err(NotServing::Stopping.into()))
+    }
+
+    fn has_just_moved(&self, key: u64) -> bool {
+        self.recent_moves.lock().get(&key).is_some_and(|at| at.elapsed() < COPIES_TIME_MAX)
     }
 
     /// Returns the error with which [`Self::subscribe`] would refuse a request now.

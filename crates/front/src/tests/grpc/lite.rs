@@ -111,6 +111,32 @@ async fn consumer_gets_its_children_in_order_and_a_failing_one_blocks_only_itsel
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_of_a_subscription_move_its_group_only_once() {
+    let (fixture, client) = start_with_parent(&[]).await;
+    let broker = &fixture.broker;
+    client.send_lite(broker, "a0 a1 a2 a3 a4 a5 a6").await;
+    let subscribe = async |position| {
+        let offset_option = Some(pb::OffsetOption { position: Some(position) });
+        let request = pb::SyncLiteSubscriptionRequest { offset_option, ..sync_request(PartialAdd, "a") };
+        assert_eq!(client.code_of(Method::SyncLiteSubscription, &request).await, Code::Ok);
+    };
+    tokio::join!(subscribe(Position::TailN(2)), subscribe(Position::TailN(2)), subscribe(Position::TailN(2)));
+    assert_eq!(lag(broker), (2, 0));
+
+    // A late copy must not skip a message that has arrived since the first one.
+    let end = Position::Policy(Policy::Max.into());
+    subscribe(end).await;
+    client.send_lite(broker, "a7").await;
+    subscribe(end).await;
+    assert_eq!(client.consume(1).await, "a7");
+
+    assert_eq!(client.sync(PartialRemove, "a").await, Code::Ok);
+    subscribe(Position::TailN(2)).await;
+    assert_eq!(client.consume(2).await, "a6 a7");
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wildcard_gets_old_and_new_children_and_a_new_parent_begins_anew() {
     let (fixture, client) = start_with_parent(&[(WILDCARD, "true")]).await;
     let broker = &fixture.broker;
