@@ -18,7 +18,7 @@ BUILD = REPOSITORY / "target/grpc-compat"
 # Several JVMs share few processors, so they use the simple compiler and collector.
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
-TITLES = {"java": "Java 5.2.0", "go": "Go 5.1.4", "python": "Python 5.1.2", "node": "Node.js 1.0.8", "rust": "Rust 5.0.0"}
+TITLES = {"java": "Java 5.2.2", "go": "Go 5.1.4", "python": "Python 5.1.2", "node": "Node.js 1.0.8", "rust": "Rust 5.0.0"}
 # The faults also hit a Go client whose TLS is switched off, as only that can use a list of addresses.
 FAULT_TITLES = TITLES | {"go-plain": "Go 5.1.4 without TLS"}
 

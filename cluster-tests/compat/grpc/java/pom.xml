@@ -15,7 +15,7 @@
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
       <artifactId>rocketmq-client-java</artifactId>
-      <version>5.2.0</version>
+      <version>5.2.2</version>
     </dependency>
     <dependency>
       <groupId>com.google.code.gson</groupId>

@@ -36,7 +36,10 @@ impl ReceiveHistory {
         }
         self.count += 1;
         let last = self.last.insert(assignment, LastReceive { id, has_messages: None });
-        let Some(last) = last.filter(|last| last.has_messages.is_some() && last.id != id) else {
+        // Java's client keeps its id until it gets messages, from 5.2.2 on. So only a repeated id after messages shows a loss.
+        let is_received =
+            |last: &LastReceive| last.has_messages.is_some_and(|has_some| !has_some || last.id != id);
+        let Some(last) = last.filter(is_received) else {
             return AnswerReport { id, arrived: self.arrived.iter().copied().collect(), is_in_doubt: true };
         };
         let arrived = (last.has_messages == Some(true)).then_some(last.id);
@@ -57,5 +60,21 @@ impl ReceiveHistory {
     pub(crate) fn only_answer(&self) -> Option<u32> {
         let only = self.last.values().next().filter(|_| self.count == 1)?;
         only.has_messages?.then_some(only.id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_id_is_in_doubt_unless_its_last_answer_was_empty() {
+        for (has_messages, is_in_doubt) in [(None, true), (Some(true), true), (Some(false), false)] {
+            let mut history = ReceiveHistory::default();
+            history.begin(1, 7);
+            has_messages.inspect(|has_messages| history.set_answered(1, 7, *has_messages));
+            let report = history.begin(1, 7);
+            assert_eq!((report.is_in_doubt, report.arrived), (is_in_doubt, Vec::new()), "{has_messages:?}");
+        }
     }
 }

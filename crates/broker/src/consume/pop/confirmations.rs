@@ -84,7 +84,6 @@ impl Confirmations {
     pub(super) fn doubt(
         &self,
         queue: &PopQueue,
-        is_orderly: bool,
         terms: &LeaseTerms,
         answer: u32,
         now_ms: i64,
@@ -94,8 +93,7 @@ impl Confirmations {
         }
         if terms.attempt_id == Some(answer) {
             // The client has given that answer up. A proof with its id is about the next one.
-            let lost = if is_orderly { terms.interrupted(now_ms) } else { terms.doubted(now_ms) };
-            return Some(LeaseTerms { attempt_id: None, ..lost });
+            return Some(terms.interrupted(now_ms));
         }
         if self.state_of(&queue.group, terms) == Some(AnswerState::Dropped) {
             return Some(terms.interrupted(now_ms));

@@ -195,7 +195,7 @@ impl<'a> Expiry<'a> {
 
     async fn store_proofs(&self, group: &str) -> Result<(), Error> {
         let confirmations = self.rounds.sources.confirmations.clone();
-        let confirm: TermsChange = Box::new(move |(queue, _), terms, now_ms| {
+        let confirm: TermsChange = Box::new(move |queue, terms, now_ms| {
             confirmations.has_new_proof(&queue.group, terms).then(|| terms.confirmed(now_ms))
         });
         self.rounds.inbox.revise(group, confirm).await

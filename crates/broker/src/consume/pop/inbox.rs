@@ -20,9 +20,8 @@ pub(super) type Settlement = (TimedCommand, oneshot::Sender<Result<Option<i64>, 
 /// A message that its consumer gives up, with the receiver of the outcome.
 pub(super) type DeadLetterRequest = (PopQueue, Receipt, oneshot::Sender<Result<bool, Error>>);
 
-/// Returns new terms for a lease, given its queue, whether that is orderly, and the group's time.
-pub(super) type TermsChange =
-    Box<dyn Fn((&PopQueue, bool), &LeaseTerms, i64) -> Option<LeaseTerms> + Send + Sync>;
+/// Returns new terms for a lease, given its queue and the group's time.
+pub(super) type TermsChange = Box<dyn Fn(&PopQueue, &LeaseTerms, i64) -> Option<LeaseTerms> + Send + Sync>;
 
 /// A change of a group's leases that the leader decides. It is made between two rounds.
 pub(super) struct Revision {

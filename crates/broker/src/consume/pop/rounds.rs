@@ -200,9 +200,9 @@ impl<'a> Rounds<'a> {
             for (topic, queue_id, leases) in parts.sources.replica.state().pops.of_group(group) {
                 let queue = PopQueue { group: group.to_owned(), topic, queue_id };
                 for lease in leases.leases().filter(|lease| lease.terms.ends_with_owner) {
-                    let terms = changes.iter().fold(lease.terms, |terms, change| {
-                        change((&queue, leases.is_orderly), &terms, now_ms).unwrap_or(terms)
-                    });
+                    let terms = changes
+                        .iter()
+                        .fold(lease.terms, |terms, change| change(&queue, &terms, now_ms).unwrap_or(terms));
                     if terms != lease.terms {
                         round.push(PopCommand::Redeliver {
                             queue: queue.clone(),

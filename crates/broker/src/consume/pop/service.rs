@@ -240,9 +240,9 @@ impl PopService {
             popped_topic(&queue.group, &queue.topic) == topic
                 && (queue.topic != topic || queue_id.is_none_or(|wanted| wanted == queue.queue_id))
         };
-        let doubt: TermsChange = Box::new(move |(queue, is_orderly), terms, now_ms| {
+        let doubt: TermsChange = Box::new(move |queue, terms, now_ms| {
             let is_own = terms.owner == Some(owner) && is_assigned(queue);
-            is_own.then(|| confirmations.doubt(queue, is_orderly, terms, answer, now_ms))?
+            is_own.then(|| confirmations.doubt(queue, terms, answer, now_ms))?
         });
         committed_in_time(inbox.revise(group, doubt)).await
     }
@@ -259,7 +259,7 @@ impl PopService {
             return Ok(());
         }
         let owner = Some(short_id(&evicted.client_id));
-        let limit: TermsChange = Box::new(move |(queue, _), terms, now_ms| {
+        let limit: TermsChange = Box::new(move |queue, terms, now_ms| {
             let is_lost =
                 terms.owner == owner && queue_ids.contains(&queue.queue_id) && !terms.has_ended(now_ms);
             is_lost.then(|| LeaseTerms { attempt_id: None, ..terms.doubted(now_ms) })

@@ -102,8 +102,9 @@ async fn only_deliveries_that_may_be_lost_get_a_short_lease() {
     let third = GrpcClient::connect(&fixture.broker, "c").await;
     deliver(&third, "before a timeout", "3").await;
     assert_eq!(invisible_times(&fixture.broker), [long, short, long]);
-    third.try_receive(&pb::ReceiveMessageRequest { attempt_id: Some("3".into()), ..at_once }).await;
-    assert_eq!(invisible_times(&fixture.broker), [long, short, short]);
+    let repeated = pb::ReceiveMessageRequest { attempt_id: Some("3".into()), ..push_receive_for(HOUR) };
+    assert_eq!(ids(&third.receive(&repeated, 1).await), ["before a timeout"]);
+    assert_eq!(invisible_times(&fixture.broker)[..2], [long, short]);
     assert_eq!(third.acknowledge(unconfirmed).await, Code::Ok);
     fixture.stop().await;
 }
