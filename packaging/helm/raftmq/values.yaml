@@ -3,6 +3,8 @@
 # The name of the objects. Without it, the release's name, with "-raftmq" unless it has that word.
 fullnameOverride: ""
 clusterDomain: cluster.local
+# Makes the nodes listen on IPv6 as well as on IPv4. Pods whose first address is IPv6 need this.
+ipv6: false
 
 image:
   repository: localhost/raftmq
@@ -35,7 +37,7 @@ storage:
   className: ""
 
 archive:
-  # s3://BUCKET/PREFIX, or the path of a volume in extraVolumeMounts that all pods share.
+  # s3://BUCKET/PREFIX, the https:// address of a bucket with a prefix, or the path of a volume in extraVolumeMounts that all pods share.
   url: ""
   # A Secret whose keys are the variables AWS_..., unless the service account has a role.
   existingSecret: ""
@@ -55,6 +57,8 @@ tls:
   existingSecret: ""
   # An issuer of cert-manager that provides ca.crt, such as {name: company, kind: ClusterIssuer}.
   issuerRef: {}
+  # Lets cert-manager make an authority for this cluster, if you have no issuer.
+  certManager: false
   # Further names and IP addresses for the certificate.
   extraHosts: []
 
@@ -126,6 +130,8 @@ serviceAccountName: ""
 podLabels: {}
 podAnnotations: {}
 
+# Leaves runAsUser, runAsGroup and fsGroup out of podSecurityContext, so that OpenShift can choose them.
+openShift: false
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10911

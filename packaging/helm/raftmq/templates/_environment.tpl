@@ -21,13 +21,13 @@
 - name: RAFTMQ_SECRET_FILE
   value: /etc/raftmq/secret
 - name: RAFTMQ_LISTEN
-  value: 0.0.0.0:{{ $first.port }}
+  value: {{ include "raftmq.listenAddress" (list . $first.port) }}
 - name: RAFTMQ_RAFT
-  value: 0.0.0.0:10912
+  value: {{ include "raftmq.listenAddress" (list . 10912) }}
 - name: RAFTMQ_ADMIN
-  value: 0.0.0.0:8081
+  value: {{ include "raftmq.listenAddress" (list . 8081) }}
 - name: RAFTMQ_NAMESRV_LISTEN
-  value: 0.0.0.0:9876
+  value: {{ include "raftmq.listenAddress" (list . 9876) }}
 - name: RAFTMQ_ADVERTISE
   value: {{ .Values.service.advertisedHost | default $service }}:{{ $first.port }}
 {{- if include "raftmq.scalesAutomatically" . }}
@@ -47,7 +47,11 @@
   value: {{ $first.name | quote }}
 {{- with include "raftmq.foundingGroups" . | fromJsonArray | rest }}
 - name: RAFTMQ_GROUP
-  value: {{ range $index, $_ := . }}{{ if $index }},{{ end }}{{ .name }}=0.0.0.0:{{ .port }}{{ end }}
+  value: {{ range $index, $_ := . }}{{ if $index }},{{ end }}{{ .name }}={{ $.Values.ipv6 | default false | ternary "[::]" "0.0.0.0" }}:{{ .port }}{{ end }}
+{{- end }}
+{{- if include "raftmq.opensVipByDefault" . }}
+- name: RAFTMQ_VIP
+  value: "true"
 {{- end }}
 {{- with (.Values.archive).url }}
 - name: RAFTMQ_ARCHIVE

@@ -38,13 +38,53 @@ metadata:
 clients{{ if . }}-{{ add1 . }}{{ end }}
 {{- end -}}
 
-{{/* The further ports that the setting `vip` opens, as a YAML list. */}}
+{{/*
+Is "true" if the chart opens the VIP ports although no value asks for them. It does so for a new installation, and keeps them
+open afterwards. A tool that renders the chart without the cluster calls every run an installation. Such a tool has to name the
+members' Secret and cannot see it, which gives it away.
+*/}}
+{{- define "raftmq.opensVipByDefault" -}}
+{{- $secret := .Values.members.existingSecret -}}
+{{- $seesCluster := or (not $secret) (lookup "v1" "Secret" .Release.Namespace $secret) -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftmq.name" .) -}}
+{{- $isOpen := and .Release.IsInstall $seesCluster (not $running) -}}
+{{- if $running -}}
+  {{- range (first $running.spec.template.spec.containers).env -}}
+    {{- $isOpen = or $isOpen (and (eq .name "RAFTMQ_VIP") (eq (toString .value) "true")) -}}
+  {{- end -}}
+{{- end -}}
+{{- /* A node port may be taken by another service, which would make the installation fail. */ -}}
+{{- $isLeftOut := or (hasKey (.Values.settings | default dict) "vip") (eq .Values.service.type "NodePort") -}}
+{{- range .Values.extraEnv -}}
+  {{- $isLeftOut = or $isLeftOut (eq (toString .name) "RAFTMQ_VIP") -}}
+{{- end -}}
+{{- $taken := list 8081 9876 10912 (int .Values.service.namesrvPort) -}}
+{{- range .Values.groups }}{{ $taken = append $taken (int .port) }}{{ end -}}
+{{- range .Values.groups -}}
+  {{- $isLeftOut = or $isLeftOut (has (sub .port 2 | int) $taken) -}}
+{{- end -}}
+{{- if and $isOpen (not $isLeftOut) }}true{{ end -}}
+{{- end -}}
+
+{{/* The VIP ports, as a YAML list. It is empty if they are closed. */}}
 {{- define "raftmq.vipPorts" -}}
-{{- if eq (toString (.Values.settings).vip) "true" -}}
+{{- if or (eq (toString (.Values.settings).vip) "true") (include "raftmq.opensVipByDefault" .) -}}
 {{- range .Values.groups }}
 - {{ sub .port 2 }}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* Takes the root and a port, and returns the address on which a node listens there, as a YAML text. */}}
+{{- define "raftmq.listenAddress" -}}
+{{- if (first .).Values.ipv6 }}"[::]:{{ last . }}"{{ else }}0.0.0.0:{{ last . }}{{ end -}}
+{{- end -}}
+
+{{/* OpenShift gives each pod ids from the range of its namespace, and refuses a pod that names others. */}}
+{{- define "raftmq.podSecurityContext" -}}
+{{- $context := .Values.podSecurityContext | default dict -}}
+{{- if .Values.openShift }}{{ $context = omit $context "runAsUser" "runAsGroup" "fsGroup" }}{{ end -}}
+{{- toYaml $context -}}
 {{- end -}}
 
 {{/* The names by which the nodes reach each other, as a YAML list. */}}
@@ -63,6 +103,7 @@ clients{{ if . }}-{{ add1 . }}{{ end }}
 {{- define "raftmq.certificateHosts" -}}
 {{- $names := list "localhost" -}}
 {{- $addresses := list "127.0.0.1" -}}
+{{- if .Values.ipv6 }}{{ $addresses = append $addresses "::1" }}{{ end -}}
 {{- range append (include "raftmq.nodeHosts" . | fromYamlArray) (include "raftmq.name" .) -}}
   {{- $host := print . "." $.Release.Namespace -}}
   {{- $full := print $host ".svc." $.Values.clusterDomain -}}

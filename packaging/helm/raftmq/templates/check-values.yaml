@@ -110,9 +110,11 @@
 {{- with .Values.tls }}
   {{- if and .existingSecret .issuerRef }}
     {{- fail "tls.existingSecret and tls.issuerRef both provide the certificate: set only one" }}
+  {{- else if and .certManager (or .existingSecret .issuerRef) }}
+    {{- fail "tls.certManager makes an issuer of its own: remove it, or remove tls.existingSecret and tls.issuerRef" }}
   {{- else if and .issuerRef (not .issuerRef.name) }}
     {{- fail "tls.issuerRef names no issuer: set tls.issuerRef.name" }}
-  {{- else if and (eq .mode "disabled") (or .existingSecret .issuerRef (ne .clientAuth "none")) }}
+  {{- else if and (eq .mode "disabled") (or .existingSecret .issuerRef .certManager (ne .clientAuth "none")) }}
     {{- fail "tls has values that do nothing while TLS is disabled: set tls.mode" }}
   {{- end }}
 {{- end }}

@@ -72,7 +72,7 @@ spec:
                   matchLabels:
                     {{- include "raftmq.selector" . | nindent 20 }}
       securityContext:
-        {{- toYaml .Values.podSecurityContext | nindent 8 }}
+        {{- include "raftmq.podSecurityContext" . | nindent 8 }}
       containers:
         - name: raftmq
           image: {{ include "raftmq.image" . }}
