@@ -29,6 +29,8 @@ x-settings: &settings
   RAFTMQ_NAMESRV_LISTEN: 0.0.0.0:9876
   RAFTMQ_PEERS: 1=raftmq-1:10912,2=raftmq-2:10912,3=raftmq-3:10912
   RAFTMQ_NAMESRV: raftmq-1:9876;raftmq-2:9876;raftmq-3:9876
+  # rocketmq-dashboard also uses the port two below each client port.
+  RAFTMQ_VIP: "true"
   RAFTMQ_NO_SECRET: "true"
   RAFTMQ_SEGMENT_SIZE: 64MiB
 
@@ -40,7 +42,7 @@ services:
       RAFTMQ_ID: 1
       RAFTMQ_LISTEN: 0.0.0.0:10911
       RAFTMQ_ADVERTISE: ${ADVERTISED_HOST:-raftmq-1}:10911
-    ports: ["127.0.0.1:10911:10911", "127.0.0.1:9876:9876", "127.0.0.1:8081:8081"]
+    ports: ["127.0.0.1:10909:10909", "127.0.0.1:10911:10911", "127.0.0.1:9876:9876", "127.0.0.1:8081:8081"]
     volumes: ["data-1:/var/lib/raftmq"]
   raftmq-2:
     <<: *node
@@ -49,7 +51,7 @@ services:
       RAFTMQ_ID: 2
       RAFTMQ_LISTEN: 0.0.0.0:11011
       RAFTMQ_ADVERTISE: ${ADVERTISED_HOST:-raftmq-2}:11011
-    ports: ["127.0.0.1:11011:11011", "127.0.0.1:9877:9876", "127.0.0.1:8082:8081"]
+    ports: ["127.0.0.1:11009:11009", "127.0.0.1:11011:11011", "127.0.0.1:9877:9876", "127.0.0.1:8082:8081"]
     volumes: ["data-2:/var/lib/raftmq"]
   raftmq-3:
     <<: *node
@@ -58,7 +60,7 @@ services:
       RAFTMQ_ID: 3
       RAFTMQ_LISTEN: 0.0.0.0:11111
       RAFTMQ_ADVERTISE: ${ADVERTISED_HOST:-raftmq-3}:11111
-    ports: ["127.0.0.1:11111:11111", "127.0.0.1:9878:9876", "127.0.0.1:8083:8081"]
+    ports: ["127.0.0.1:11109:11109", "127.0.0.1:11111:11111", "127.0.0.1:9878:9876", "127.0.0.1:8083:8081"]
     volumes: ["data-3:/var/lib/raftmq"]
 
 volumes:

@@ -179,7 +179,8 @@ static START_SETTINGS: &[Setting] = &[
     node!("listen", "IP:PORT", listen, |text| listen_address(text)?).default("127.0.0.1:10911").rocketmq("listenPort")
         .means("The address to listen on for clients"),
     node!("vip", switch, vip)
-        .means("Also listen for clients two ports below: on the VIP port, to which clients up to 4.4 send by default"),
+        .means("Also listen for clients two ports below `listen`. rocketmq-dashboard and Java clients up to 4.4 use this VIP port by \
+                default. If the port is taken, the node warns and runs without it"),
     node!("advertise", "HOST:PORT", advertise, |text| Some(values::client_address(text)?)).rocketmq("brokerIP1")
         .means("The address at which clients reach this node, if it is another one than `listen`. Several nodes may share it, \
                 for example behind a load balancer"),
@@ -267,7 +268,7 @@ static START_SETTINGS: &[Setting] = &[
         .means("Disk space to keep free. With less, messages are refused until there is space again. Without it, 256MiB or a \
                 16th of a small disk"),
     Setting::new("archive", "URL", Scope::Node, Target::Place(|args, place| args.archive = Some(place)))
-        .means("Keep old messages in `s3://BUCKET/PREFIX`, with the login in the variables `AWS_...`, or in \
+        .means("Keep old messages in `s3://BUCKET/PREFIX` or at the `https://` address of a bucket, with the login in the variables `AWS_...`, or in \
                 a directory that all members share. It has to exist, and all nodes need the same"),
     node!("archive_cache_bytes", "SIZE", archive_cache_bytes, |text| values::archive_cache_size(text)?)
         .default("256MiB")

@@ -58,17 +58,17 @@ pub(crate) fn announce_stop() {
     }
 }
 
-/// Returns all listen addresses of a node except the Raft address: admin API, name server, and each group's client ports.
-///
-/// # Errors
-/// A group's port is too low to have a VIP port two below it.
-pub(crate) fn client_addresses(args: &BrokerArgs) -> anyhow::Result<Vec<SocketAddr>> {
-    let mut addresses: Vec<_> = [Some(args.admin), args.namesrv_listen].into_iter().flatten().collect();
-    for group in args.groups() {
-        addresses.push(group.listen);
-        addresses.extend(args.vip.then(|| vip_address(group.listen)).transpose()?);
-    }
-    Ok(addresses)
+/// Returns the listen addresses that a node needs, except the Raft address: admin API, name server, and each broker group's client
+/// port.
+pub(crate) fn client_addresses(args: &BrokerArgs) -> Vec<SocketAddr> {
+    let of_node = [Some(args.admin), args.namesrv_listen].into_iter().flatten();
+    of_node.chain(args.groups().into_iter().map(|group| group.listen)).collect()
+}
+
+/// Returns the addresses of a node's VIP ports. The node runs without those that are taken.
+pub(crate) fn vip_addresses(args: &BrokerArgs) -> Vec<SocketAddr> {
+    let groups = args.groups().into_iter().filter(|_| args.vip);
+    groups.filter_map(|group| vip_address(group.listen).ok()).collect()
 }
 
 /// Waits until the addresses and the directory of a node are free.
@@ -76,7 +76,7 @@ pub(crate) fn client_addresses(args: &BrokerArgs) -> anyhow::Result<Vec<SocketAd
 /// # Errors
 /// Another process still uses one of them after the time limit.
 pub(crate) async fn wait_for_node(args: &BrokerArgs, world: &World) -> anyhow::Result<()> {
-    let addresses = client_addresses(args)?.into_iter().chain([args.raft]).map(ExclusiveResource::Address);
+    let addresses = client_addresses(args).into_iter().chain([args.raft]).map(ExclusiveResource::Address);
     let resources: Vec<_> = addresses.chain([ExclusiveResource::Directory(args.dir.clone())]).collect();
     wait_until_free(&resources, stop_time(args.drain), world).await
 }

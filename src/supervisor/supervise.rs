@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cli::arguments::SuperviseArgs;
 use crate::config::BrokerArgs;
-use crate::node::occupied::{client_addresses, wait_for_addresses};
+use crate::node::occupied::{client_addresses, vip_addresses, wait_for_addresses};
 use crate::supervisor::name_server_port::NameServerPort;
 use crate::supervisor::signals::{Signals, stop_time};
 use crate::supervisor::watchdog::{
@@ -65,7 +65,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// An address is in use, the first start of the broker fails, or the broker fails while it is being stopped.
 pub(crate) async fn run(args: &SuperviseArgs, broker: &BrokerArgs) -> anyhow::Result<()> {
     let mut signals = Signals::new()?;
-    let (world, addresses) = (World::system(), client_addresses(broker)?);
+    let world = World::system();
+    let addresses = client_addresses(broker);
     tokio::select! {
         // If an earlier supervisor was killed, its broker dies with it, but its addresses are free only a moment later.
         free = wait_for_addresses(&addresses, stop_time(broker.drain), &world) => free?,
@@ -156,11 +157,14 @@ pub(crate) async fn run(args: &SuperviseArgs, broker: &BrokerArgs) -> anyhow::Re
 /// port 0 are left for the broker to open.
 fn listen_for_clients(broker: &BrokerArgs) -> anyhow::Result<Vec<OwnedFd>> {
     let is_inheritable = |address: &SocketAddr| address.port() > 0 && Some(*address) != broker.namesrv_listen;
-    let addresses = client_addresses(broker)?.into_iter().filter(is_inheritable);
+    let addresses = client_addresses(broker).into_iter().filter(is_inheritable);
     let listen = |address: SocketAddr| {
         OsNetwork.listener_to_inherit(address).with_context(|| format!("listen on {address}"))
     };
-    addresses.map(listen).collect()
+    let mut sockets = addresses.map(listen).collect::<anyhow::Result<Vec<_>>>()?;
+    // The broker reports a VIP port that is taken.
+    sockets.extend(vip_addresses(broker).into_iter().flat_map(listen));
+    Ok(sockets)
 }
 
 type StoredFds = BTreeMap<String, OwnedFd>;

@@ -181,6 +181,12 @@ fn trial_group_starts_fails_over_and_is_wiped() {
         let groups = raftmq_remoting::fastjson::parse::<ClusterInfo>(&answer.body).unwrap().broker_addr_table;
         assert_eq!(groups.values().filter(|group| group.broker_addrs.contains_key(&0)).count(), 2);
     }
+    // rocketmq-dashboard asks each broker for its figures on the VIP port.
+    let query = attack::encode_request(request::GET_BROKER_RUNTIME_INFO, &json!({}), b"");
+    for port in [10909, 11019] {
+        let answer = attack::call(format!("127.0.0.1:{}", port + offset).parse().unwrap(), &query).unwrap();
+        assert_eq!(answer.code, 0);
+    }
     let namesrv = format!("--namesrv 127.0.0.1:{}", 9876 + offset);
     folder.expect("cluster up", 1, "already running");
     folder.expect(&format!("send Orders coffee {namesrv}"), 0, "offset 0");

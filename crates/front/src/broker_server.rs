@@ -86,9 +86,13 @@ pub fn start(
     let acceptor = |listener| Acceptor::new(listener, process.connection_limit.clone());
     let mut acceptors = Vec::new();
     if config.vip {
-        let vip = vip_address(address)?;
-        let listener = listen(vip).with_context(|| format!("listen on the VIP port, {vip}"))?;
-        acceptors.push(acceptor(listener));
+        match vip_address(address).and_then(|vip| listen(vip).with_context(|| format!("listen on {vip}"))) {
+            Ok(listener) => acceptors.push(acceptor(listener)),
+            Err(error) => tracing::warn!(
+                "the VIP port stays closed, so rocketmq-dashboard and Java clients up to 4.4 fail with their defaults: {error:#}. \
+                 Free that port and restart this node, or set vip = false"
+            ),
+        }
     }
     acceptors.push(acceptor(listener));
     let context = Arc::new(GroupContext::new(config, group, state, views, process));

@@ -13,7 +13,7 @@ use super::finding::Finding;
 use crate::cli::config::group_differences;
 use crate::config::{BrokerArgs, Config};
 use crate::http::group_client::{AdminClient, ClusterResponse};
-use crate::node::occupied::client_addresses;
+use crate::node::occupied::{client_addresses, vip_addresses};
 use crate::security::{ClientLogin, command_world, world_of_node};
 use crate::storage::archive_bucket;
 use crate::storage::probe::Probe;
@@ -147,12 +147,20 @@ async fn foreign_address(args: &BrokerArgs, world: &World) -> Option<Finding> {
 
 /// Checks that a node that does not run could listen on its addresses.
 fn ports(args: &BrokerArgs, world: &World) -> Vec<Finding> {
-    let addresses = client_addresses(args).unwrap_or_default().into_iter().chain([args.raft]);
+    let vips = vip_addresses(args);
+    let addresses = client_addresses(args).into_iter().chain(vips.clone()).chain([args.raft]);
     let check = |address| match (world.network.listen(address), world.network.occupant(address)) {
         (Ok(_), _) => Finding::ok("port", format_args!("{address} is free")),
         (_, Some(Occupant::Known { process_id: 1, .. })) => {
             Finding::ok("port", format_args!("systemd holds {address} for the node"))
         }
+        (_, Some(occupant)) if vips.contains(&address) => Finding::warning(
+            "port",
+            format_args!(
+                "{address} is in use by {occupant}, so the node will run without this VIP port: stop that program, or set \
+                 vip = false"
+            ),
+        ),
         (_, Some(occupant)) => Finding::failure(
             "port",
             format_args!(

@@ -70,6 +70,8 @@ pub(super) fn settings(plan: &Plan, id: u64, join: Option<Join<'_>>) -> String {
          {admin_advice}admin = \"{any}:8081\"\n\
          {group}namesrv = {name_servers:?}\n\
          secret_file = \"secret\"\n\
+         # rocketmq-dashboard and Java clients up to 4.4 also use port 10909.\n\
+         vip = true\n\
          {access}\n\
          # Settings of the group, such as this one, apply when it is created.\n\
          # Afterwards `raftmq settings set` changes them.\n\
@@ -144,6 +146,7 @@ pub(super) fn haproxy(plan: &Plan, balancer: &str, sends_proxy_header: bool) -> 
         .replace("@CHECKED_NODES@", &checked.join("\n"))
         .replace("@BROKER_NAME@", &percent_encoded(&plan.broker_name))
         .replace("@BROKERS@", &forward_to("10911", ":10911", "first-broker-group"))
+        .replace("@VIP_PORTS@", &forward_to("10909", ":10909", "first-broker-group"))
         .replace("@BROKER_GROUPS@", &forward_to("10919-11010", "", "nodes"))
         .replace("@NAME_SERVERS@", &forward(9876));
     // Without access control, the HTTP port would let every client change the group.

@@ -54,6 +54,7 @@ fn every_node_gets_valid_settings_and_the_same_private_secret() {
             let args = Sources::read(flags, false).unwrap().resolve().unwrap().args;
             check_start(&args, &World::system()).unwrap();
             assert_eq!((args.id, args.advertise.as_deref(), args.peers.len()), (id, Some(advertise), 3));
+            assert!(args.vip);
             assert!(args.exposure().unwrap().contains("gives every caller the rights of an operator"));
             let secret = args.secret_file.unwrap();
             assert_eq!(secret.metadata().unwrap().permissions().mode() & 0o777, 0o600);

@@ -118,7 +118,12 @@ impl DevArgs {
         let text =
             |key| sources.value(key).map(|value| value.to_string_lossy().into_owned()).unwrap_or_default();
         let peers = format!("{}={}", text("id"), text("raft"));
+        // The port below an address that the user has chosen may be meant for something else.
+        let has_usual_port = text("listen").ends_with(&format!(":{}", ports.client(1, 0).port()));
         sources.set_default("peers", peers);
+        if has_usual_port {
+            sources.set_default("vip", "true");
+        }
         Ok(sources)
     }
 }

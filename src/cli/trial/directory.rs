@@ -215,11 +215,13 @@ impl TrialDirectory {
         }
         line.extend((!self.has("founded")).then(|| "--found".into()));
         let flags = self.read("flags");
-        line.extend(
-            flags
-                .split_inclusive(|byte| *byte == 0)
-                .map(|flag| OsStr::from_bytes(&flag[..flag.len() - 1]).into()),
-        );
+        let flags = flags.split_inclusive(|byte| *byte == 0);
+        let flags: Vec<OsString> =
+            flags.map(|flag| OsStr::from_bytes(&flag[..flag.len() - 1]).into()).collect();
+        if read_sources(&flags).is_some_and(|sources| sources.value("vip").is_none()) {
+            line.push("--vip".into());
+        }
+        line.extend(flags);
         line
     }
 

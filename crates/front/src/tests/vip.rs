@@ -5,11 +5,14 @@ use super::*;
 /// Starts a broker with the VIP port enabled or disabled, and returns it with its VIP address.
 async fn start(vip: bool) -> (Fixture, SocketAddr) {
     let clients = free_address();
-    let fixture = Fixture::start_configured(|config| {
+    (start_at(clients, vip).await, vip_address(clients).unwrap())
+}
+
+async fn start_at(clients: SocketAddr, vip: bool) -> Fixture {
+    Fixture::start_configured(|config| {
         (config.listen, config.advertise, config.vip) = (clients, clients.to_string(), vip);
     })
-    .await;
-    (fixture, vip_address(clients).unwrap())
+    .await
 }
 
 /// Old clients send messages and offsets over the VIP port, and pull over the client port.
@@ -31,6 +34,15 @@ async fn vip_port_serves_clients() {
 async fn vip_port_is_closed_by_default() {
     let (fixture, vip) = start(false).await;
     assert!(TcpStream::connect(vip).await.is_err());
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn taken_vip_port_does_not_stop_the_broker() {
+    let clients = free_address();
+    let _other_program = tokio::net::TcpListener::bind(vip_address(clients).unwrap()).await.unwrap();
+    let fixture = start_at(clients, true).await;
+    Client::connect(clients).await.call_ok(send("T", "over the client port")).await;
     fixture.stop().await;
 }
 
