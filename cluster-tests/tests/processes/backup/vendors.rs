@@ -109,7 +109,7 @@ fn google_cloud_storage_keeps_archives_and_backups() {
 fn part_that_fails_slowly_is_sent_again_within_its_upload() {
     let setup = Setup::start(STRICTEST, "12MiB");
     setup.bucket.content().slow_failure = Some(Duration::from_millis(3500));
-    setup.send(220, 4000);
+    setup.send(3500, 250);
     wait_until("the upload", || setup.bucket.content().completed_uploads == 1);
     assert_eq!(setup.bucket.content().slow_failure, None);
     assert_eq!(setup.bucket.content().uploads.len(), 1);

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use raftmq_cluster_tests::attack::{encode_request, receive_reply};
+use raftmq_cluster_tests::attack::{encode_request, encode_request_in_language, receive_reply};
 use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases, NODE_IDS, PortKind};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::Ext;
@@ -153,7 +153,8 @@ impl Shop {
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut input = Default::default();
         for part in requests.chunks(200) {
-            let frames = part.iter().flat_map(|fields| encode_request(code, fields, b"body"));
+            let encode = |(id, fields)| encode_request_in_language("JAVA", id, code, fields, b"body");
+            let frames = (1..).zip(part).flat_map(encode);
             stream.write_all(&Vec::from_iter(frames)).unwrap();
             let answers = std::iter::repeat_with(|| receive_reply(&mut stream, &mut input).unwrap());
             let answers = answers.filter(|answer| answer.code != request::NOTIFY_CONSUMER_IDS_CHANGED);
