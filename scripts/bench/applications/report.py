@@ -148,6 +148,8 @@ class Section:
         parts = [
             wrap(f"{method} {legend}"),
             self.grid("Acknowledged sends a second:", systems, self.saturated, self.rate_cell),
+            self.ratio_grid("The first binary's rate, divided by that of:", self.ours[1:], self.rows, RATE),
+            self.ratio_grid("Its CPU time, divided by that of:", self.ours[1:], self.rows, "servers_us"),
             self.grid("The cost of a message in all servers, as µs of CPU time / context switches:",
                       systems, self.rows, self.medians("servers_us", "switches")),
             self.grid("The latency of a send in ms, as p50 / p99 / p99.9:", systems, self.rows,
@@ -200,8 +202,6 @@ class Section:
         """Yields the marker and the text of each section of the report that these results can fill."""
         if not self.ours:
             return
-        rates = self.ratio_grid(f"The rate of {self.titles[self.ours[0]]}, divided by that of:",
-                                self.ours[1:], self.saturated, RATE)
         sections = {"bench-applications": self.own_figures(), "bench-peers": self.comparison(has_charts),
-                    "bench-deliveries": self.deliveries(has_charts), "bench-builds": rates}
+                    "bench-deliveries": self.deliveries(has_charts)}
         yield from ((marker, text) for marker, text in sections.items() if text)

@@ -27,7 +27,7 @@ from bench.systems import new_folder
 from bench.zones.cloud import PROFILES, Cloud, Profile, Simulator
 from bench.zones.meter import Meter
 from bench.zones.rows import MEDIAN, P99, RATE, ROWS, SYNCS, Figures, Row, Trial
-from lib.commands import Failure, find_raftmq, need, note
+from lib.commands import Failure, find_raftmq, need, note, run
 from lib.reports import publish, table
 
 OPTIONS = {"--profile": {"choices": list(PROFILES), "help": "default: both"}, "--only": "", "--against": "",
@@ -139,7 +139,7 @@ def main(args: Namespace) -> bool:
         raise Failure("give either --against or --baseline")
     if args.write and args.profile:
         raise Failure("--write needs all results, so it excludes --profile")
-    need("cc")
+    need("cc", "readelf")
     select_rows(args.only)
     given: dict[str, Path] = {"this build": find_raftmq()}
     if other := args.against or args.baseline:
@@ -149,6 +149,10 @@ def main(args: Namespace) -> bool:
     verdicts: list[str] = []
     with new_folder() as tools:
         builds = {name: copy_build(path, tools / name.replace(" ", "-")) for name, path in given.items()}
+        for name, build in builds.items():
+            if "INTERP" not in run("readelf", "--program-headers", build):
+                raise Failure(f"{name} is linked statically, so its clock cannot be slowed down: "
+                              "use a binary from `cargo build --release` instead of a packaged one")
         simulator = Simulator(builds["this build"], tools, args.port_offset)
         simulator.compile()
         for profile in [PROFILES[args.profile]] if args.profile else PROFILES.values():
