@@ -67,6 +67,9 @@ async fn static_topic_is_an_ordinary_one_unless_it_is_spread_or_remapped() {
         assert_eq!(f.state.topics.has(topic), is_created, "{answer:?}");
         assert_eq!(answer.remark.is_some_and(|remark| remark.contains("cannot be remapped")), !is_created);
     }
+    let elsewhere = Command::request(request::UPDATE_AND_CREATE_STATIC_TOPIC, put_topic("Elsewhere", []).ext);
+    client.call_ok(elsewhere.with_body(br#"{"totalQueues":4,"hostedQueues":{}}"#.to_vec())).await;
+    assert!(!f.state.topics.has("Elsewhere"));
     f.stop().await;
 }
 

@@ -23,6 +23,7 @@ const REASONS: &[(&str, &str)] = &[
     ("FinishUpgrade", "these members all run one release"),
     ("52 54 3004 3005 3009 3010 100004 100005", "they need a super user, but only read"),
     ("100006", "it carries the actions of the operations table between members"),
+    ("513 5002 5003", "they only call the code of the requests 17, 215 and 207, which have generators"),
     ("100 102 order", "only name servers and producers read them"),
     ("disk_max_used disk_clean_forcibly no_forced_cleaning", "they need the simulator's full disks"),
     ("expiry_paused", "the model requires that messages expire"),

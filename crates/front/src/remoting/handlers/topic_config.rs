@@ -29,15 +29,18 @@ pub(crate) async fn put_topic_list(context: &GroupContext, command: &Command) ->
 
 /// Handles request 513: creates a static topic whose queues are all on this broker group, which is the same as an ordinary topic.
 pub(crate) async fn put_static_topic(context: &GroupContext, command: &Command) -> HandlerResult {
-    let mapping = fastjson::parse::<StaticTopicMapping>(&command.body);
-    if !mapping.is_ok_and(|mapping| is_ordinary(&mapping, &context.config.broker_name)) {
-        return Err(Refusal::new(
+    match fastjson::parse::<StaticTopicMapping>(&command.body) {
+        // mqadmin also tells the brokers that get none of the queues.
+        Ok(mapping) if mapping.total_queues > 0 && mapping.hosted_queues.is_empty() => Reply::empty(),
+        Ok(mapping) if is_ordinary(&mapping, &context.config.broker_name) => {
+            put_topic(context, command).await
+        }
+        _ => Err(Refusal::new(
             response::REQUEST_CODE_NOT_SUPPORTED,
             "static topics are supported only with all queues on one broker group, and cannot be remapped: create an ordinary \
              topic with this name instead",
-        ));
+        )),
     }
-    put_topic(context, command).await
 }
 
 /// Returns true if every queue of a static topic has always been on this broker group, under its own id and its own offsets.

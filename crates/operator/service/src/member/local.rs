@@ -12,10 +12,14 @@ use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::Connection;
 use raftmq_broker::leader::Leadership;
+use raftmq_broker::queue::reader::record_at;
 use raftmq_broker::state::{Journal, State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
 use raftmq_front::{BrokerServer, Refusal, RefusalReason};
+use raftmq_message::RecordView;
+use raftmq_message::id::OffsetMessageId;
 use raftmq_raft::{DesiredRole, GroupStatus, LowLevelCause, MissingFeatureLevel};
+use raftmq_store::LogSlice;
 use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore};
 
 use crate::history::History;
@@ -175,6 +179,14 @@ impl LocalMember {
             return Ok(Arc::new(SubscriptionGroup::new(name)));
         }
         self.state().groups.get(name).ok_or_else(|| not_found("consumer group", name))
+    }
+
+    /// An offset message id names the member that stored the message, so no other broker mistakes it for one of its own.
+    pub(super) fn record_with_offset_id(&self, id: &str) -> Option<LogSlice> {
+        let OffsetMessageId { store_host, physical_offset } = OffsetMessageId::parse(id).ok()?;
+        let slice = record_at(self.broker().replica(), physical_offset)?;
+        let record = RecordView::parse(&slice).ok()?;
+        (record.store_host() == store_host).then_some(slice)
     }
 }
 

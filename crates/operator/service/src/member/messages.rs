@@ -14,11 +14,10 @@ use raftmq_broker::limits::QUERY_BYTES_MAX;
 use raftmq_broker::queue::light_queues::is_in_light_queue;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery};
 use raftmq_broker::queue::queues::read_all;
-use raftmq_broker::queue::reader::{QueueReader, record_at};
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::{Error, Replica};
 use raftmq_client::MessageExt;
 use raftmq_message::RecordView;
-use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, split_keys};
 use raftmq_message::record::{store_timestamp_ms, sys_flag};
 use raftmq_message::topic::{TRACE_TOPIC, WAITING_TOPICS};
@@ -459,14 +458,6 @@ impl LocalMember {
             }));
         }
         Ok(Found { messages, is_complete, archive_failure })
-    }
-
-    /// An offset message id names the member that stored the message, so no other broker mistakes it for one of its own.
-    pub(super) fn record_with_offset_id(&self, id: &str) -> Option<LogSlice> {
-        let OffsetMessageId { store_host, physical_offset } = OffsetMessageId::parse(id).ok()?;
-        let slice = record_at(self.broker().replica(), physical_offset)?;
-        let record = RecordView::parse(&slice).ok()?;
-        (record.store_host() == store_host).then_some(slice)
     }
 
     /// Returns the record at an offset of a queue.
