@@ -103,7 +103,9 @@ impl Assignment {
     fn place(&self) -> Result<Place, String> {
         let text = self.text()?;
         let full = if text.is_empty() || Place::is_url(text) { PathBuf::from(text) } else { self.path()? };
-        Place::parse(&full.to_string_lossy()).map_err(|expected| self.error(expected))
+        Place::parse(&full.to_string_lossy()).map_err(|expected| {
+            Self { value: Place::without_login(text).into(), ..self.clone() }.error(expected)
+        })
     }
 
     fn error(&self, expected: &str) -> String {

@@ -48,7 +48,11 @@ impl BucketAddress {
             is_word && parse_url(&format!("https://s3.{region}.amazonaws.com")).is_some(),
             "AWS_REGION is no name of a region: expected only letters, digits and hyphens, without quotes"
         );
-        let wants_host = variable(STYLE_VARIABLE).map(|value| is_true(&value));
+        let wants_host = variable(STYLE_VARIABLE).map(|value| {
+            parse_switch(&value)
+                .with_context(|| format!("{STYLE_VARIABLE} is no switch: expected true or false"))
+        });
+        let wants_host = wants_host.transpose()?;
         let url = endpoint.as_ref().map(|url| url_of_bucket(url, &bucket.name, vendor.as_ref(), wants_host));
         let amazon = format!("https://{}.s3.{region}.amazonaws.com", bucket.name);
         let checked = url.as_ref().or(Some(&amazon).filter(|_| wants_host == Some(true)));
@@ -65,8 +69,12 @@ impl BucketAddress {
 }
 
 /// Reads a switch as the library does.
-pub(super) fn is_true(value: &str) -> bool {
-    ["1", "true", "on", "yes", "y"].contains(&value.to_ascii_lowercase().as_str())
+pub(super) fn parse_switch(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "1" | "true" | "on" | "yes" | "y" => Some(true),
+        "0" | "false" | "off" | "no" | "n" => Some(false),
+        _ => None,
+    }
 }
 
 fn url_of_bucket(
@@ -176,6 +184,7 @@ mod tests {
         for (assignments, expected) in [
             ("REGION=\"eu-central-1\"", "AWS_REGION is no name"),
             ("REGION=eu/central", "AWS_REGION is no name"),
+            ("VIRTUAL_HOSTED_STYLE_REQUEST=maybe", STYLE_VARIABLE),
             ("ENDPOINT=minio:9000", "AWS_ENDPOINT is no URL"),
             ("ENDPOINT=https://minio?a", "AWS_ENDPOINT is no URL"),
         ] {

@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{ClientConfigKey, RetryConfig};
 
-use super::bucket_address::{BucketAddress, STYLE_VARIABLE, is_true};
+use super::bucket_address::{BucketAddress, STYLE_VARIABLE, parse_switch};
 use super::files::Files;
 use super::place::BucketName;
 
@@ -102,7 +102,8 @@ fn check_bucket_settings(
     }
     let address = BucketAddress::of(bucket, &variable)?;
     ensure!(
-        !address.is_plain_text() || variable("AWS_ALLOW_HTTP").is_some_and(|value| is_true(&value)),
+        !address.is_plain_text()
+            || variable("AWS_ALLOW_HTTP").and_then(|value| parse_switch(&value)) == Some(true),
         "an address with http:// does not encrypt the messages: use https, or set AWS_ALLOW_HTTP=true"
     );
     Ok(address)

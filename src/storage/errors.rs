@@ -7,12 +7,14 @@ use std::io::{self, ErrorKind};
 use raftmq_api::text::one_line;
 use raftmq_broker::archive::BucketError::{self, Missing, Refused, Unreachable};
 
+use super::bucket_address::STYLE_VARIABLE;
+
 const CODE_BYTES_MAX: usize = 64;
 const CAUSE_CHARS_MAX: usize = 160;
 const TOO_SHORT: &str = "the file is too short";
 const NO_FILE: &str = "there is no such file";
 const ENDPOINT_REMEDY: &str = "check the URL, or AWS_ENDPOINT and AWS_REGION";
-const LOGIN_REMEDY: &str = "check the login in the variables AWS_...";
+const LOGIN_REMEDY: &str = "check the login, usually in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 const RIGHTS_REMEDY: &str = "check the login, and let it get, put, list and delete below this prefix";
 const OUTAGE_REMEDY: &str = "check the store, the network, and the URL or AWS_ENDPOINT";
 const REGION_REMEDY: &str =
@@ -150,6 +152,14 @@ fn of_silence(error: &object_store::Error) -> Diagnosis {
     let cause: String = one_line(root_cause(error).to_string()).chars().take(CAUSE_CHARS_MAX).collect();
     if cause.contains("invalid peer certificate") {
         (Refused, format!("{cause}: check the URL or AWS_ENDPOINT, or name its authority in SSL_CERT_FILE"))
+    } else if cause.contains("InvalidContentType") {
+        (
+            Refused,
+            "the store has no TLS on this port: use another port, or http:// with AWS_ALLOW_HTTP=true"
+                .to_owned(),
+        )
+    } else if cause.contains("failed to lookup address") && std::env::var_os(STYLE_VARIABLE).is_some() {
+        (Unreachable, format!("{cause}: check the host name, and whether it needs {STYLE_VARIABLE}"))
     } else if cause.contains("redirect") {
         (Refused, REGION_REMEDY.to_owned())
     } else {

@@ -39,13 +39,18 @@ pub(crate) struct Location {
 impl Location {
     /// Opens a directory or a bucket. With `may_create`, a missing directory is created, for its owner alone.
     pub(crate) fn open(name: &str, may_create: bool) -> anyhow::Result<Self> {
+        let shown = quoted(&Place::without_login(name));
         let place = Place::parse(name)
-            .map_err(|expected| anyhow!("{} is no place for a backup: name {expected}", quoted(name)))?;
+            .map_err(|expected| anyhow!("{shown} is no place for a backup: name {expected}"))?;
         let (files, root, prefix) = match place {
             Place::Bucket { bucket, prefix } => {
                 (open_bucket(&bucket, RETRIES_MAX, BodyHash::Always)?, None, prefix)
             }
             Place::Directory(_) => {
+                ensure!(
+                    !Place::lacks_scheme(name) || std::path::Path::new(name).is_dir(),
+                    "{shown} looks like the address of a bucket: put https:// in front of it, or ./ if you mean a directory"
+                );
                 if may_create {
                     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(name);
                     created.with_context(|| format!("create the directory {name}"))?;

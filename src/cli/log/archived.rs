@@ -79,8 +79,9 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>, now_ms: i64
     let until_ms = time_ms("until", args.until.as_deref(), now_ms)?;
     let times = since_ms.unwrap_or(i64::MIN)..=until_ms.unwrap_or(i64::MAX);
     ensure!(!times.is_empty(), "--since has to be before --until");
-    let place = Place::parse(&args.archive)
-        .map_err(|expected| anyhow!("{} is no archive: name {expected}", quoted(&args.archive)))?;
+    let place = Place::parse(&args.archive).map_err(|expected| {
+        anyhow!("{} is no archive: name {expected}", quoted(&Place::without_login(&args.archive)))
+    })?;
     let bucket = archive_bucket::open(&place)?;
     let root = Location::open(&args.archive, false)?;
     let broker = choose_folder(&root, broker, "--broker").await?;

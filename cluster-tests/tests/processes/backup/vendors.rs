@@ -63,10 +63,11 @@ impl Setup {
 
 fn check_archive_and_backup(profile: Profile) {
     let setup = Setup::start(profile, "64KiB");
-    setup.send(100, 125);
+    // The newest segment is not archived, and has room for fewer than 33 messages.
+    setup.send(133, 125);
     let archived = format!("log archived {}/archive --topic Orders --json", profile.url);
-    wait_until("the archived messages", || setup.folder.run(&archived).1.lines().count() >= 75);
-    assert_eq!(setup.client("receive Orders --json").lines().count(), 100);
+    wait_until("the archived messages", || setup.folder.run(&archived).1.lines().count() >= 100);
+    assert_eq!(setup.client("receive Orders --json").lines().count(), 133);
 
     let backup = setup.managing(&format!("backup {}/backup", profile.url));
     let verify = format!("log verify --backup {}/backup", profile.url);
