@@ -1,5 +1,6 @@
 """Turns a file of raw results into tables, and into the sections of the report."""
 
+import copy
 import json
 import textwrap
 from collections.abc import Callable, Iterable, Iterator
@@ -167,6 +168,12 @@ class Section:
         shares = {title: 1 / median(values) for title, values in ratios.items() if values and all(values)}
         return {"RaftMQ": 1.0, **shares} if shares else {}
 
+    def without_peers(self) -> "Section":
+        """Returns the results of the rounds in which no other system was running."""
+        section = copy.copy(self)
+        section.records = [one for one in self.records if one.get("match") not in PEERS]
+        return section
+
     def own_figures(self) -> str:
         rate = self.rate_cell
         latency = self.medians("p50_us", "p99_us", unit=1000)
@@ -191,7 +198,7 @@ class Section:
         groups = {name: shares for figure, name in DELIVERY.items() if (shares := self.shares(row, figure))}
         title = "Time from a send to its consumer, as a multiple of RaftMQ's time (less is better)"
         chart = write_chart("deliveries.svg", title, groups, ".2f") + "\n" if has_chart and groups else ""
-        own = self.medians(*DELIVERY, unit=1000)(self.ours[0], row)
+        own = self.without_peers().medians(*DELIVERY, unit=1000)(self.ours[0], row)
         lines = [[PEERS[peer], *(verdict(self.ratios(peer, row, figure)) for figure in DELIVERY)]
                  for peer in self.settings["peers"]]
         text = wrap(f"At {row.title}, RaftMQ takes {own} ms (median / 99th percentile). "
@@ -202,6 +209,7 @@ class Section:
         """Yields the marker and the text of each section of the report that these results can fill."""
         if not self.ours:
             return
-        sections = {"bench-applications": self.own_figures(), "bench-peers": self.comparison(has_charts),
+        own = self.without_peers().own_figures()
+        sections = {"bench-applications": own, "bench-peers": self.comparison(has_charts),
                     "bench-deliveries": self.deliveries(has_charts)}
         yield from ((marker, text) for marker, text in sections.items() if text)

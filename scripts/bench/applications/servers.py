@@ -1,6 +1,7 @@
 """Starts the compared systems, with their topics."""
 
 import os
+import select
 import signal
 import socket
 from collections.abc import Iterator
@@ -73,6 +74,8 @@ def rocketmq(name: str, folder: Path, offset: int) -> Iterator[Servers]:
         for handle in handles:
             with suppress(ProcessLookupError):
                 signal.pidfd_send_signal(handle, signal.SIGKILL)
+            # The next system needs the ports, which are free only when the process has ended.
+            select.select([handle], [], [], java.ANSWER_SECONDS)
             os.close(handle)
 
 

@@ -1,7 +1,7 @@
 """Runs official Java clients, producers and consumers together, on RaftMQ, Kafka and RocketMQ.
 
 Each system is warmed until its speed is steady. Then it takes turns with RaftMQ, and ratios are taken between
-neighbouring turns. The defaults take about half an hour.
+neighbouring turns. The defaults take about 40 minutes.
 
 --binary NAME=FILE can be repeated. The first is compared with all others, and generates the rows of many
 connections. The default is RAFTMQ_BIN, or else the packaged binary, which scripts/release builds.
