@@ -53,7 +53,7 @@ impl BucketAddress {
                 .with_context(|| format!("{STYLE_VARIABLE} is no switch: expected true or false"))
         });
         let wants_host = wants_host.transpose()?;
-        let url = endpoint.as_ref().map(|url| url_of_bucket(url, &bucket.name, vendor.as_ref(), wants_host));
+        let url = endpoint.as_ref().map(|url| url_of_bucket(url, bucket, vendor.as_ref(), wants_host));
         let amazon = format!("https://{}.s3.{region}.amazonaws.com", bucket.name);
         let checked = url.as_ref().or(Some(&amazon).filter(|_| wants_host == Some(true)));
         ensure!(
@@ -79,17 +79,19 @@ pub(super) fn parse_switch(value: &str) -> Option<bool> {
 
 fn url_of_bucket(
     endpoint: &Url,
-    bucket: &str,
+    named: &BucketName,
     vendor: Option<&VendorHost<'_>>,
     wants_host: Option<bool>,
 ) -> String {
+    let bucket = named.name.as_str();
     let base = endpoint.as_str().trim_end_matches('/');
     let names_bucket = match vendor {
         Some(vendor) => vendor.bucket == Some(bucket),
-        None => {
-            wants_host == Some(true)
-                && endpoint.domain().is_some_and(|host| host.starts_with(&format!("{bucket}.")))
-        }
+        // With this variable, AWS_ENDPOINT may be a domain of the user's own that stands for the bucket.
+        None if wants_host == Some(true) => endpoint
+            .domain()
+            .is_some_and(|host| named.endpoint.is_none() || host.starts_with(&format!("{bucket}."))),
+        None => false,
     };
     let has_path = endpoint.path() != "/";
     let is_in_host = wants_host.unwrap_or(vendor.is_some_and(|vendor| vendor.needs_bucket_in_host));
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_never_lose_the_name_of_the_bucket() {
+    fn variables_decide_where_the_name_of_the_bucket_goes() {
         for (assignments, expected) in [
             ("", " us-east-1"),
             (
@@ -166,7 +168,7 @@ mod tests {
             ),
             (
                 "ENDPOINT=https://example.com VIRTUAL_HOSTED_STYLE_REQUEST=true",
-                "https://mq.example.com us-east-1",
+                "https://example.com us-east-1",
             ),
             ("ENDPOINT=https://10.0.0.1 VIRTUAL_HOSTED_STYLE_REQUEST=true", "https://10.0.0.1/mq us-east-1"),
             (
@@ -177,6 +179,8 @@ mod tests {
         ] {
             assert_eq!(address_of("s3://mq/a", assignments), expected, "{assignments}");
         }
+        let from_url = address_of("https://example.com/mq", "VIRTUAL_HOSTED_STYLE_REQUEST=true");
+        assert_eq!(from_url, "https://mq.example.com us-east-1");
     }
 
     #[test]
