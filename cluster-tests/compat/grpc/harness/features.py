@@ -1,4 +1,4 @@
-"""Runs the cases for priorities and lite topics in each setup, and makes the table of their results."""
+"""Runs the cases for priorities, lite topics and long tasks in each setup, and makes their table."""
 
 from __future__ import annotations
 
