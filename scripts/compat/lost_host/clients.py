@@ -10,7 +10,7 @@ from lib.commands import REPOSITORY, Failure, run
 from lost_host.groups import JAVA, Group
 
 GO = "go-2.1.2"
-GRPC = "grpc-java-5.2.0"
+GRPC = "grpc-java-5.2.2"
 NAMES = ["java-4.9.7", "java-5.5.0", GO, GRPC]
 SOURCES = REPOSITORY / "cluster-tests/compat"
 PAUSE_MS = os.environ.get("FAILOVER_PAUSE_MS", "200")
