@@ -4,6 +4,7 @@ import json
 import os
 import re
 import signal
+import sys
 import time
 from abc import ABC, abstractmethod
 from pathlib import Path
@@ -15,6 +16,9 @@ from lost_host.network import Host, Process, Switch, address, children_of, wait_
 
 SHARED = 100
 CLIENTS = 200
+VIP_PORT = 10909
+# A send creates this topic, which no application reads.
+VIP_TOPIC = "vip"
 OPENED_PACKAGES = ["java.lang", "java.lang.reflect", "java.nio", "sun.nio.ch", "jdk.internal.ref"]
 JAVA = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
 JAVA += [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED_PACKAGES]
@@ -117,6 +121,16 @@ class SharedAddress(RaftMQ):
 
     def addresses(self, port: int) -> str:
         return f"{address(SHARED)}:{port}"
+
+    def check_vip_port(self) -> None:
+        """Requires that the shared address takes a message on the port that Java clients up to 4.4 use."""
+        # The sender has neither TLS nor a login.
+        if self.login:
+            return
+        program = Path(__file__).with_name("send_once.py")
+        command = [sys.executable, "-B", program, self.addresses(VIP_PORT), VIP_TOPIC]
+        variables = {"PYTHONPATH": str(REPOSITORY / "scripts")}
+        wait_for("a send to the VIP port", lambda: self.client_host.run(*command, env=variables))
 
 
 class Floating(SharedAddress):

@@ -1,0 +1,14 @@
+"""Sends one message to exactly this HOST:PORT and TOPIC. It is a program, so it can run on any host."""
+
+import sys
+
+from lib import remoting
+
+ANSWER_SECONDS = 5
+
+if __name__ == "__main__":
+    address, topic = sys.argv[1:]
+    answer = remoting.call_once(address, remoting.send(topic, 0, b"text"), ANSWER_SECONDS)
+    if answer.code != remoting.SUCCESS:
+        sys.exit(f"the send to {address} has failed with code {answer.code}: {answer.remark}")
+    print(answer.fields["msgId"])
