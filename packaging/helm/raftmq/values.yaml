@@ -71,7 +71,7 @@ acl:
 service:
   # ClusterIP, LoadBalancer or NodePort. With NodePort, each group's port is also its node port.
   type: ClusterIP
-  # The name or IPv4 address that all clients get in their routes. Without it, the service's name.
+  # The name, IPv4 address or IPv6 address that all clients get in their routes. Without it, the service's name.
   advertisedHost: ""
   namesrvPort: 9876
   annotations: {}

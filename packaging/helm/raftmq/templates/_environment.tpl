@@ -29,7 +29,8 @@
 - name: RAFTMQ_NAMESRV_LISTEN
   value: {{ include "raftmq.listenAddress" (list . 9876) }}
 - name: RAFTMQ_ADVERTISE
-  value: {{ .Values.service.advertisedHost | default $service }}:{{ $first.port }}
+  {{- $advertised := print (include "raftmq.advertisedHost" . | default $service) ":" $first.port }}
+  value: {{ if hasPrefix "[" $advertised }}{{ quote $advertised }}{{ else }}{{ $advertised }}{{ end }}
 {{- if include "raftmq.scalesAutomatically" . }}
 - name: RAFTMQ_CONFIG
   value: /etc/raftmq-nodes/$(RAFTMQ_ID).toml

@@ -40,14 +40,12 @@ clients{{ if . }}-{{ add1 . }}{{ end }}
 
 {{/*
 Is "true" if the chart opens the VIP ports although no value asks for them. It does so for a new installation, and keeps them
-open afterwards. A tool that renders the chart without the cluster calls every run an installation. Such a tool has to name the
-members' Secret and cannot see it, which gives it away.
+open afterwards. A tool that renders the chart without the cluster calls every run an installation, so it opens no port.
 */}}
 {{- define "raftmq.opensVipByDefault" -}}
-{{- $secret := .Values.members.existingSecret -}}
-{{- $seesCluster := or (not $secret) (lookup "v1" "Secret" .Release.Namespace $secret) -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftmq.name" .) -}}
-{{- $isOpen := and .Release.IsInstall $seesCluster (not $running) -}}
+{{- /* Only a cluster answers with a list, even an empty one. Helm may list Secrets, because it keeps its releases in them. */ -}}
+{{- $isOpen := and .Release.IsInstall (not $running) (hasKey (lookup "v1" "Secret" .Release.Namespace "") "items") -}}
 {{- if $running -}}
   {{- range (first $running.spec.template.spec.containers).env -}}
     {{- $isOpen = or $isOpen (and (eq .name "RAFTMQ_VIP") (eq (toString .value) "true")) -}}
@@ -80,6 +78,11 @@ members' Secret and cannot see it, which gives it away.
 {{- if (first .).Values.ipv6 }}"[::]:{{ last . }}"{{ else }}0.0.0.0:{{ last . }}{{ end -}}
 {{- end -}}
 
+{{/* service.advertisedHost as it is written before a port, where an IPv6 address needs brackets. */}}
+{{- define "raftmq.advertisedHost" -}}
+{{- with .Values.service.advertisedHost }}{{ if contains ":" . }}[{{ . }}]{{ else }}{{ . }}{{ end }}{{ end -}}
+{{- end -}}
+
 {{/* OpenShift gives each pod ids from the range of its namespace, and refuses a pod that names others. */}}
 {{- define "raftmq.podSecurityContext" -}}
 {{- $context := .Values.podSecurityContext | default dict -}}
@@ -97,6 +100,15 @@ members' Secret and cannot see it, which gives it away.
 
 {{- define "raftmq.tlsSecret" -}}
 {{ .Values.tls.existingSecret | default (print (include "raftmq.name" .) "-tls") }}
+{{- end -}}
+
+{{/* Takes a text, and is "true" if the text is an IPv6 address in hexadecimal groups, without brackets. */}}
+{{- define "raftmq.isIpv6Address" -}}
+{{- $groups := "[0-9A-Fa-f]{1,4}(:[0-9A-Fa-f]{1,4})*" -}}
+{{- $count := splitList ":" . | compact | len -}}
+{{- $isFull := and (regexMatch (printf "^%s$" $groups) .) (eq $count 8) -}}
+{{- $isShortened := and (regexMatch (printf "^(%s)?::(%s)?$" $groups $groups) .) (lt $count 8) -}}
+{{- if or $isFull $isShortened }}true{{ end -}}
 {{- end -}}
 
 {{/* The dnsNames and ipAddresses of the certificate. Loopback serves `kubectl exec` and `port-forward`. */}}

@@ -27,6 +27,12 @@
 {{- end }}
 
 {{- $service := .Values.service }}
+{{- with $service.advertisedHost }}
+  {{- if not (or (regexMatch "^[A-Za-z0-9.-]+$" .) (include "raftmq.isIpv6Address" .)) }}
+    {{- fail (cat "service.advertisedHost is" (quote .) "but has to be a host without a port and without brackets,"
+      "such as mq.example.com, 192.0.2.1 or 2001:db8::1") }}
+  {{- end }}
+{{- end }}
 {{- $ports := list 8081 9876 10912 (int $service.namesrvPort) }}
 {{- $groups := list }}
 {{- range .Values.groups }}
@@ -41,6 +47,17 @@
 {{- range include "raftmq.vipPorts" . | fromYamlArray }}
   {{- if has (int .) $ports }}
     {{- fail (cat "settings.vip needs the port" . "which is taken: move the group two above it") }}
+  {{- end }}
+  {{- /* A cluster can allow lower node ports than the default, so only a port just below that range is refused. */}}
+  {{- if and (eq $service.type "NodePort") (has (int .) (list 29998 29999)) }}
+    {{- $nodePorts := list }}
+    {{- range lookup "v1" "Service" $.Release.Namespace $name | dig "spec" "ports" list }}
+      {{- $nodePorts = append $nodePorts (int .nodePort) }}
+    {{- end }}
+    {{- if not (has (int .) $nodePorts) }}
+      {{- fail (cat "settings.vip needs the node port" . "but node ports begin at 30000: change the port" (add . 2)
+        "in groups to 30002 or higher, or set settings.vip=false") }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- if and .Values.updates.readyGroup (not (has .Values.updates.readyGroup $groups)) }}
