@@ -138,8 +138,11 @@ pub(super) async fn transactions(
     let Query(page) = page.map_err(bad_request)?;
     let server = running(&member)?.server;
     // The list reads messages from the disk.
-    let listed = threads.run(move || json!(server.transactions(page.group.as_deref(), page.after))).await;
-    listed.map(respond).ok_or_else(failed)
+    let list = move || server.transactions(page.group.as_deref(), page.after).map(|report| json!(report));
+    let listed = threads.run(list).await.ok_or_else(failed)?;
+    listed
+        .map(respond)
+        .map_err(|error| error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", error.to_string()))
 }
 
 pub(super) async fn delay(member: Own) -> Answer {

@@ -89,6 +89,7 @@ pub fn start(
         match vip_address(address).and_then(|vip| listen(vip).with_context(|| format!("listen on {vip}"))) {
             Ok(listener) => acceptors.push(acceptor(listener)),
             Err(error) => tracing::warn!(
+                event = "host-setup",
                 "the VIP port stays closed, so rocketmq-dashboard and Java clients up to 4.4 fail with their defaults: {error:#}. \
                  Free that port and restart this node, or set vip = false"
             ),
@@ -405,7 +406,14 @@ impl BrokerServer {
 
     /// Reports the pending transactions of one producer group, or of all groups if `group` is `None`. Lists only half messages
     /// whose queue offset is greater than `after`. May block on disk reads.
-    pub fn transactions(&self, group: Option<&str>, after: Option<u64>) -> TransactionReport {
+    ///
+    /// # Errors
+    /// One of the half messages cannot be read now.
+    pub fn transactions(
+        &self,
+        group: Option<&str>,
+        after: Option<u64>,
+    ) -> Result<TransactionReport, raftmq_store::StoreError> {
         transaction_checks::report(&self.context, group, after)
     }
 

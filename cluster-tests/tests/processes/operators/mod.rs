@@ -21,3 +21,4 @@ mod resends;
 mod schema;
 mod several_brokers;
 pub(crate) mod shop;
+mod unreadable;

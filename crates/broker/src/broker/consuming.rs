@@ -172,7 +172,7 @@ impl<C: Connection> Broker<C> {
                 groups[at].insert(group.to_owned());
             }
         };
-        self.replica.state().offsets.for_each_topic(|group, topic, _| add(group, topic));
+        self.replica.state().offsets.for_each_name(&mut add);
         self.clients.for_each_subscription(&mut add);
         for lite in self.replica.state().groups.all().iter().filter_map(|group| group.lite()) {
             add(lite.name, lite.parent);

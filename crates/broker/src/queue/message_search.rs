@@ -87,11 +87,20 @@ impl MessageSearch {
         self.find_where(query, |_| true)
     }
 
+    /// Returns true if the index has at least `query.max` entries for a key, so that [`Self::find_all`] would return only a part.
+    /// Reads no message.
+    ///
+    /// # Errors
+    /// The index cannot be read.
+    pub fn is_common(&self, query: &KeyQuery) -> Result<bool, Error> {
+        Ok(self.index_hits(query, &query.topic, query.stored_ms, query.max)?.len() == query.max)
+    }
+
     /// Returns the wanted messages behind the newest `query.max` entries that the index has for a key, newest first.
     /// Blocks on the disk.
     ///
     /// # Errors
-    /// The index cannot be read.
+    /// The index or one of these messages cannot be read now.
     pub fn find_all(
         &self,
         query: &KeyQuery,
@@ -100,8 +109,11 @@ impl MessageSearch {
         let is_wanted = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| is_wanted(&record));
         let hits = self.index_hits(query, &query.topic, query.stored_ms, query.max)?;
         let mut is_partial = hits.len() == query.max;
-        let in_log = hits.into_iter().filter_map(|position| self.matching_record(query, position));
-        let mut found: Vec<_> = in_log.filter(is_wanted).collect();
+        let mut found = Vec::new();
+        for position in hits {
+            let record = self.matching_record(query, position);
+            found.extend(record.map_err(|error| Error::Store(error.to_string()))?.filter(is_wanted));
+        }
         if self.replica.state().carried.has_topic(&query.topic) {
             let hits = self.index_hits(query, PARCEL_TOPIC, (query.stored_ms.0, i64::MAX), query.max)?;
             is_partial |= hits.len() == query.max;
@@ -132,7 +144,7 @@ impl MessageSearch {
     ) -> Result<Vec<LogSlice>, Error> {
         let is_wanted = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| is_wanted(&record));
         let mut found = self.search_index(query, &query.topic, query.stored_ms, |position| {
-            Vec::from_iter(self.matching_record(query, position).filter(is_wanted))
+            Vec::from_iter(self.matching_record(query, position).ok().flatten().filter(is_wanted))
         })?;
         if found.len() < query.max && self.replica.state().carried.has_topic(&query.topic) {
             // A parcel is stored later than the messages in it.
@@ -252,14 +264,18 @@ impl MessageSearch {
     }
 
     /// Returns the record at a physical offset if it matches the query and its topic still contains it.
-    fn matching_record(&self, query: &KeyQuery, physical_offset: u64) -> Option<LogSlice> {
+    fn matching_record(
+        &self,
+        query: &KeyQuery,
+        physical_offset: u64,
+    ) -> Result<Option<LogSlice>, StoreError> {
         let store = self.replica.store();
-        let slice = store.indexed_record(physical_offset).ok()??;
-        let record = RecordView::parse(&slice).ok()?;
+        let Some(slice) = store.indexed_record(physical_offset)? else { return Ok(None) };
+        let Ok(record) = RecordView::parse(&slice) else { return Ok(None) };
         // The index keeps the keys of deleted topics, so check that the message is still in its ConsumeQueue. If the queue cannot
         // be read, assume that it is.
         let is_wanted = query.matches(&record) && store.is_in_queue(&record).unwrap_or(true);
-        is_wanted.then_some(slice)
+        Ok(is_wanted.then_some(slice))
     }
 }
 

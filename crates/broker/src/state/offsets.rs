@@ -127,6 +127,11 @@ impl Offsets {
         committed.by_topic().for_each(|(group, topic, offsets)| visit(group, topic, offsets));
     }
 
+    /// Calls `visit` with the names of each group and topic. Commits wait meanwhile, so `visit` has to be quick.
+    pub(crate) fn for_each_name(&self, mut visit: impl FnMut(&str, &str)) {
+        self.committed.read().by_topic().for_each(|(group, topic, _)| visit(group, topic));
+    }
+
     /// Returns the groups that have committed an offset for `topic`.
     pub fn groups_with_offsets(&self, topic: &str) -> Vec<String> {
         self.committed.read().groups_with(topic).map(str::to_owned).collect()

@@ -127,12 +127,15 @@ struct TransactionItem {
 
 /// Reports the pending transactions of one producer group, or of all groups if `group` is `None`. Lists only half messages whose
 /// queue offset is greater than `after`. May block on disk reads.
-pub(crate) fn report(context: &GroupContext, group: Option<&str>, after: Option<u64>) -> TransactionReport {
+pub(crate) fn report(
+    context: &GroupContext,
+    group: Option<&str>,
+    after: Option<u64>,
+) -> Result<TransactionReport, raftmq_store::StoreError> {
     let transactions = context.broker.transactions();
     let now_ms = context.message_time_ms();
     let from = after.map_or(0, |after| after.saturating_add(1));
-    let listed = transactions.pending_transactions(group, from, REPORT_PAGE_MAX);
-    let after = listed.last().filter(|_| listed.len() == REPORT_PAGE_MAX).map(|last| last.queue_offset);
+    let listed = transactions.pending_transactions(group, from, REPORT_PAGE_MAX, |_| true)?;
     let pending = |of: PendingTransaction| TransactionItem {
         next_producer: select_producer(context, &of.group, of.queue_offset, of.checks + 1)
             .map(|next| next.id.to_string()),
@@ -147,7 +150,7 @@ pub(crate) fn report(context: &GroupContext, group: Option<&str>, after: Option<
     };
     let counts = transactions.counts();
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    TransactionReport {
+    Ok(TransactionReport {
         pending: transactions
             .pending_by_group()
             .into_iter()
@@ -157,7 +160,7 @@ pub(crate) fn report(context: &GroupContext, group: Option<&str>, after: Option<
         rolled_back: count(&counts.rolled_back),
         checks: count(&counts.checked),
         given_up: count(&counts.discarded),
-        items: listed.into_iter().map(pending).collect(),
-        after,
-    }
+        items: listed.items.into_iter().map(pending).collect(),
+        after: listed.scanned_until,
+    })
 }

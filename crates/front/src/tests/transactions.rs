@@ -178,7 +178,7 @@ async fn producers_are_checked_until_decision_or_limit() {
     assert_eq!(pull_messages(&mut client, "T", 1).await, [b"known".to_vec()]);
     let transactions = f.broker.context.broker.transactions();
     f.wait_until(|_| transactions.pending_by_group() == [("P".into(), 1)]).await;
-    let pending = transactions.pending_transactions(Some("P"), 0, 9);
+    let pending = transactions.pending_transactions(Some("P"), 0, 9, |_| true).unwrap().items;
     assert_eq!((pending.len(), pending[0].unique_key.as_str(), pending[0].checks), (1, "later", 0));
     assert_eq!(
         transactions.find_pending("T", "later"),

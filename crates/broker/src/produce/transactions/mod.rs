@@ -41,7 +41,7 @@ pub use end_transaction::EndTransaction;
 pub use half_message_limit::HalfMessageLimit;
 pub use plan::{CheckMessage, TransactionCheck};
 pub(crate) use queries::OpenTransactions;
-pub use queries::PendingTransaction;
+pub use queries::{PendingTransaction, PendingTransactions};
 pub(crate) use records::HALF_MESSAGE_GROWTH_BYTES_MAX;
 pub use records::PRODUCER_ID_PROPERTY;
 pub use service::{TransactionCounts, Transactions};

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_store::LogSlice;
+use raftmq_message::RecordView;
+use raftmq_message::topic::TRANS_HALF_TOPIC;
+use raftmq_store::{LogSlice, StoreError};
 use raftmq_world::Clock as _;
 
 use super::records::HalfMessage;
 use super::replay::TransactionState;
 use super::service::Transactions;
-use crate::queue::reader::record_at;
+use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::Replica;
 
 /// A pending half message, as reported to operators.
@@ -33,6 +35,14 @@ pub struct PendingTransaction {
     pub checks: u32,
     /// Time until the next check.
     pub next_check_in: Duration,
+}
+
+/// The result of [`Transactions::pending_transactions`].
+#[derive(Debug)]
+pub struct PendingTransactions {
+    pub items: Vec<PendingTransaction>,
+    /// The queue offset of the last half message that was looked at, if more may follow.
+    pub scanned_until: Option<u64>,
 }
 
 /// The pending half messages, for other threads. Its calls wait while the replay waits for the disk.
@@ -88,24 +98,39 @@ impl Transactions {
         counts
     }
 
-    /// Returns up to `max` pending half messages from the offset `from` on, of one producer group or of all.
-    /// May wait for the disk.
+    /// Looks at up to `max` pending half messages from the offset `from` on, of one producer group or of all, and returns the
+    /// ones that `is_wanted` accepts. May wait for the disk.
+    ///
+    /// # Errors
+    /// One of these messages cannot be read now.
     pub fn pending_transactions(
         &self,
         group: Option<&str>,
         from: u64,
         max: usize,
-    ) -> Vec<PendingTransaction> {
+        is_wanted: impl Fn(&RecordView<'_>) -> bool,
+    ) -> Result<PendingTransactions, StoreError> {
         let halves: Vec<_> = {
             let transaction_state = self.transaction_state.lock();
             let pending = &transaction_state.pending;
             let named = pending.range_from(from).map(|(offset, half)| (offset, *half, pending.group(half)));
             named.filter(|(_, _, name)| group.is_none_or(|group| group == &**name)).take(max).collect()
         };
-        let described = halves.into_iter().filter_map(|(queue_offset, half, group)| {
-            let record = record_at(&self.replica, half.physical_offset)?;
-            let message = HalfMessage::read(&record)?;
-            Some(PendingTransaction {
+        let scanned_until = halves.last().filter(|_| halves.len() == max).map(|(offset, ..)| *offset);
+        let queue = QueueReader::new(&self.replica, TRANS_HALF_TOPIC, 0);
+        if scanned_until.is_none() {
+            // The replay waits at a half message that it cannot read, so it does not know the later ones.
+            let next = self.transaction_state.lock().next_half_offset();
+            queue.message_at(next)?;
+        }
+        let mut items = Vec::new();
+        for (queue_offset, half, group) in halves {
+            let record = queue.message_at(queue_offset)?;
+            let record = record.filter(|slice| RecordView::parse(slice).is_ok_and(|view| is_wanted(&view)));
+            let Some(message) = record.as_ref().and_then(|record| HalfMessage::read(record)) else {
+                continue;
+            };
+            items.push(PendingTransaction {
                 group: group.to_string(),
                 topic: message.topic().to_owned(),
                 unique_key: message.unique_key().to_owned(),
@@ -114,9 +139,9 @@ impl Transactions {
                 stored_ms: message.stored_ms(),
                 checks: half.checks,
                 next_check_in: half.due.saturating_sub(self.clock.monotonic()),
-            })
-        });
-        described.collect()
+            });
+        }
+        Ok(PendingTransactions { items, scanned_until })
     }
 
     /// Returns the queue offset and physical offset of the last pending half message with this topic and

@@ -129,7 +129,8 @@ async fn transactions_keep_their_checks_and_are_decided_once() {
         halves.push(client.call_ok(send_half_message(key, "")).await);
     }
     let checks = |f: &Fixture| {
-        let pending = f.broker.context.broker.transactions().pending_transactions(None, 0, 9);
+        let pending =
+            f.broker.context.broker.transactions().pending_transactions(None, 0, 9, |_| true).unwrap().items;
         pending.iter().map(|half| (half.queue_offset, half.checks)).collect::<Vec<_>>()
     };
     f.wait_until(|f| checks(f) == [(0, 1), (1, 1), (2, 1)]).await;

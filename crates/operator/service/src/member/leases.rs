@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
+use raftmq_broker::Error;
 use raftmq_broker::consume::owed::lease_of;
 use raftmq_broker::consume::pop::attempts_of;
 use raftmq_broker::metadata::RequestModeChange;
@@ -104,8 +105,11 @@ impl LocalMember {
             .into_iter()
             .map(|id| (short_id(&id), id))
             .collect();
-        let messages =
-            oldest.into_iter().filter_map(|(at, lease)| self.in_flight_message(at, lease, &owners));
+        let describe = |(at, lease): (u64, ListedLease)| {
+            let cause = || format!("the message at the physical offset {at} cannot be read now");
+            self.in_flight_message(at, lease, &owners).ok_or_else(|| problem_of(Error::Store(cause())))
+        };
+        let messages: Vec<_> = oldest.into_iter().map(describe).collect::<Result<_, _>>()?;
         let mut page = Page::first_of(messages, size, Listed::key);
         let mut contents = super::content::ContentReader::new(self);
         for message in page.items.iter_mut().filter(|message| !message.is_gone) {

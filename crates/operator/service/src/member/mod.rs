@@ -48,6 +48,7 @@ mod timeline;
 mod timer_sieve;
 mod topics;
 mod traces;
+mod transactions;
 mod users;
 mod waiting;
 

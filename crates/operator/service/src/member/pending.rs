@@ -1,7 +1,8 @@
-//! Lists the delayed messages, retries and open transactions of one broker, and ends them.
+//! Lists the delayed messages and the retries of one broker, and cancels delayed messages.
+//!
+//! A list fails if one of its messages cannot be read now, because leaving the message out would hide it.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use raftmq_api::text::quoted;
@@ -9,37 +10,28 @@ use raftmq_api::*;
 use raftmq_broker::consume::retry_queues::{is_retry_queue, is_retry_queue_of};
 use raftmq_broker::leader::Leadership;
 use raftmq_broker::produce::delay::waiting::still_waits;
-use raftmq_broker::queue::message_search::has_key;
 use raftmq_broker::queue::reader::{QueueReader, record_at};
 use raftmq_broker::state::{LevelRecall, Recall, RecallOutcome};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
 use raftmq_message::timer::due_ms;
-use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, retry_topic};
-use raftmq_store::LogSlice;
+use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, retry_topic};
+use raftmq_store::{LogSlice, StoreError};
 
 use super::content::ContentReader;
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
 use super::timer_sieve::{TimerSieve, Wanted};
-use super::waiting::KEYED_MESSAGES_MAX;
-use crate::cursor::{Cursor, Direction, first_offset_after};
+use super::waiting::{ALL_TIMES, SCANNED_MESSAGES_MAX};
+use crate::cursor::{Cursor, Direction};
 use crate::merge::{Listed, merge_pages};
 
-/// A page for one topic or key looks at this many open transactions, or messages of each delay level.
-const SCANNED_MESSAGES_MAX: usize = 2000;
 /// A page for one topic or key looks at this many timer messages. It reads only the wanted ones properly.
 const SCANNED_TIMERS_MAX: usize = 32_768;
 /// One request cancels at most this many messages, so that it ends in time on a slow disk.
 const CANCELLED_MESSAGES_MAX: usize = 500;
 const DELAY_TOPICS: [&str; 2] = [TIMER_TOPIC, SCHEDULE_TOPIC];
-const ALL_TIMES: (i64, i64) = (0, i64::MAX);
-
-/// Returns the result of a search for `count` messages as a page. If it found that many, the next page begins after the last one.
-fn page_of(items: Vec<DelayedMessage>, count: usize) -> Page<DelayedMessage> {
-    Page { after: items.last().filter(|_| items.len() >= count).map(Listed::key), items }
-}
 
 /// Returns the id by which lists show a waiting message.
 fn id_of(record: &RecordView<'_>) -> String {
@@ -90,9 +82,7 @@ impl LocalMember {
                 })?;
                 let queue = QueueReader::new(self.broker().replica(), &topic.name, backlog.queue_id);
                 let offsets = backlog.deferred_offsets(first).chain(backlog.ready_offsets(first));
-                let units = offsets.take(size + 1).filter_map(|at| queue.unit_at(at).ok()?);
-                let due = units.filter_map(|unit| self.delayed_message(unit.physical_offset));
-                pages.push(page_of(due.collect(), size + 1));
+                pages.push(self.page_at(queue, offsets.map(Ok), size + 1, |_| true).map_err(unreadable)?);
             }
         }
         let topic = retry_topic(&group);
@@ -113,44 +103,54 @@ impl LocalMember {
         let cursor =
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
         let wanted = Wanted { topic: list.topic.as_deref(), key: list.key.as_deref() };
-        let pages = match self.all_waiting_with_key(&DELAY_TOPICS, wanted.key)? {
-            Some(found) => vec![self.page_of_found(list, &found, size)],
+        let found = wanted.key.map(|key| self.all_waiting_with_key(&DELAY_TOPICS, key));
+        let pages = match found.transpose()?.flatten() {
+            Some(found) => vec![self.page_of_found(&found, wanted, list.after.as_ref(), size)],
             None => self.pages_of_delayed(wanted, cursor, size)?,
         };
         Ok(self.with_contents(merge_pages(pages, size, Listed::key, |_, _| {})))
     }
 
-    /// Returns `None` without a key, and for a key that is so common that a page is cheaper to find among all waiting messages.
-    fn all_waiting_with_key(
+    fn page_of_found(
         &self,
-        topics: &[&str],
-        key: Option<&str>,
-    ) -> Result<Option<Vec<LogSlice>>, Problem> {
-        let Some(key) = key else { return Ok(None) };
-        let found = self.waiting_with_key(topics, key, ALL_TIMES, KEYED_MESSAGES_MAX)?;
-        Ok((!found.is_partial).then_some(found.messages))
-    }
-
-    fn page_of_found(&self, list: &ListDelayed, found: &[LogSlice], size: usize) -> Page<DelayedMessage> {
-        let describe = |slice: &LogSlice| {
-            let record = RecordView::parse(slice).ok()?;
-            let message = self.delayed_message(record.physical_offset().cast_unsigned())?;
-            Some(match record.topic() {
-                TIMER_TOPIC => DelayedMessage { due_ms: due_ms(record.properties()), ..message },
-                _ => DelayedMessage {
-                    due_ms: self.level_due_ms(&record),
-                    level: Some(record.queue_id().cast_unsigned() + 1),
-                    ..message
-                },
-            })
-        };
-        let is_listed = |message: &DelayedMessage| {
-            list.topic.as_ref().is_none_or(|topic| message.topic == *topic)
-                && list.after.as_ref().is_none_or(|after| message.key() > *after)
-        };
-        let mut messages: Vec<_> = found.iter().filter_map(describe).filter(is_listed).collect();
+        found: &[LogSlice],
+        wanted: Wanted<'_>,
+        after: Option<&String>,
+        size: usize,
+    ) -> Page<DelayedMessage> {
+        // The index has matched the key, which may also be an offset id.
+        let wanted = Wanted { key: None, ..wanted };
+        let records = found.iter().filter_map(|slice| RecordView::parse(slice).ok());
+        let messages =
+            records.filter(|record| wanted.matches(record)).map(|record| self.delayed_message(&record));
+        let mut messages: Vec<_> = messages.filter(|message| Some(&message.key()) > after).collect();
         messages.sort_by_cached_key(Listed::key);
         Page::first_of(messages, size, Listed::key)
+    }
+
+    /// Reads up to `count` messages at the given offsets, and returns the ones that `is_listed` accepts. The page ends at the
+    /// last message that was read, so it may be short although more messages follow.
+    fn page_at(
+        &self,
+        queue: QueueReader<'_>,
+        offsets: impl Iterator<Item = Result<u64, StoreError>>,
+        count: usize,
+        is_listed: impl Fn(&RecordView<'_>) -> bool,
+    ) -> Result<Page<DelayedMessage>, StoreError> {
+        let mut items = Vec::new();
+        let mut read = 0;
+        for offset in offsets {
+            let slice = queue.message_at(offset?)?;
+            let Some(record) = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok()) else {
+                continue;
+            };
+            items.extend(is_listed(&record).then(|| self.delayed_message(&record)));
+            read += 1;
+            if read == count {
+                return Ok(Page { items, after: Some(self.delayed_message(&record).key()) });
+            }
+        }
+        Ok(Page::whole(items))
     }
 
     /// Returns a page of the timer messages, and one for each delay level.
@@ -163,9 +163,7 @@ impl LocalMember {
         let count = if wanted.is_everything() { size + 1 } else { SCANNED_MESSAGES_MAX };
         let mut pages = vec![self.next_timers(wanted, cursor, size + 1)?];
         for level in 1..=self.state().topics.get(SCHEDULE_TOPIC).map_or(0, |topic| topic.read_queues) {
-            let mut page = page_of(self.next_of_level(level, cursor, count)?, count);
-            page.items.retain(|message| self.is_wanted(message, wanted) && !self.is_cancelled(message));
-            pages.push(page);
+            pages.push(self.next_of_level(level, wanted, cursor, count)?);
         }
         Ok(pages)
     }
@@ -242,51 +240,22 @@ impl LocalMember {
         Ok(records.filter_map(|record| Waiting::of(&record)).collect())
     }
 
-    fn is_wanted(&self, message: &DelayedMessage, wanted: Wanted<'_>) -> bool {
-        wanted.topic.is_none_or(|topic| message.topic == topic)
-            && wanted.key.is_none_or(|key| self.has_key_at(message.physical_offset, key))
-    }
-
-    fn has_key_at(&self, physical_offset: u64, key: &str) -> bool {
-        let slice = record_at(self.broker().replica(), physical_offset);
-        slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| has_key(&record, key)))
-    }
-
-    /// Returns true if an operator has skipped or cancelled a message with a delay level.
-    fn is_cancelled(&self, message: &DelayedMessage) -> bool {
-        let state = self.state();
-        let count = if is_retry_queue(&message.topic) {
-            state.retry_cutoffs.count()
-        } else {
-            state.level_recalls.count()
-        };
-        let slice =
-            (count > 0).then(|| record_at(self.broker().replica(), message.physical_offset)).flatten();
-        slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| !still_waits(state, &record)))
-    }
-
     fn next_of_level(
         &self,
         level: u32,
+        wanted: Wanted<'_>,
         cursor: Option<Cursor<'_>>,
         count: usize,
-    ) -> Result<Vec<DelayedMessage>, Problem> {
+    ) -> Result<Page<DelayedMessage>, Problem> {
         let queue = QueueReader::new(self.broker().replica(), SCHEDULE_TOPIC, level - 1);
         let delay_ms = self.server.config().delay_levels.delay_ms(level);
         let of_store_time =
             cursor.map(|cursor| Cursor { time_ms: cursor.time_ms.saturating_sub(delay_ms), ..cursor });
         let first =
             self.pending_after(queue, of_store_time)?.max(self.state().delay.next_offset_of_level(level));
-        let places: Result<Vec<_>, _> = queue.places(first..u64::MAX).take(count).collect();
-        let places = places.map_err(unreadable)?;
-        let messages = places.iter().filter_map(|place| self.delayed_message(place.physical_offset));
-        Ok(messages
-            .map(|message| DelayedMessage {
-                due_ms: message.stored_ms.saturating_add(delay_ms),
-                level: Some(level),
-                ..message
-            })
-            .collect())
+        let offsets = queue.places(first..u64::MAX).map(|place| Ok(place?.offset));
+        let is_listed = |record: &RecordView<'_>| wanted.matches(record) && still_waits(self.state(), record);
+        self.page_at(queue, offsets, count, is_listed).map_err(unreadable)
     }
 
     /// Returns up to `count` timer messages. With a topic or a key, the page may be shorter although more messages follow.
@@ -326,9 +295,13 @@ impl LocalMember {
             for entry in &entries {
                 let is_candidate = sieve.may_match(entry)
                     && !self.state().recalls.has(Recall { due_ms: entry.due_ms, offset: entry.queue_offset });
-                let message = is_candidate.then(|| self.delayed_message(entry.physical_offset)).flatten();
-                let message = message.filter(|message| self.is_wanted(message, wanted));
-                items.extend(message.map(|message| DelayedMessage { due_ms: entry.due_ms, ..message }));
+                if is_candidate
+                    && let Some(slice) = queue.message_at(entry.queue_offset).map_err(unreadable)?
+                    && let Ok(record) = RecordView::parse(&slice)
+                    && wanted.matches(&record)
+                {
+                    items.push(self.delayed_message(&record));
+                }
                 after = (entry.due_ms, entry.queue_offset);
                 scanned += 1;
                 // The index may still name recalled messages that have expired, so the page ends where the search did.
@@ -347,69 +320,22 @@ impl LocalMember {
         }
     }
 
-    /// Describes a waiting message as one that was due when it was stored.
-    fn delayed_message(&self, physical_offset: u64) -> Option<DelayedMessage> {
-        let slice = record_at(self.broker().replica(), physical_offset)?;
-        let record = RecordView::parse(&slice).ok()?;
-        let retry_queue = Some(record.topic()).filter(|topic| is_retry_queue(topic));
-        Some(DelayedMessage {
-            topic: retry_queue.or(record.property(names::REAL_TOPIC))?.to_owned(),
-            due_ms: record.store_timestamp_ms(),
-            id: id_of(&record),
+    /// Describes a delayed message, or a retry that is due already.
+    fn delayed_message(&self, record: &RecordView<'_>) -> DelayedMessage {
+        DelayedMessage {
+            topic: record.real_topic().to_owned(),
+            due_ms: match record.topic() {
+                TIMER_TOPIC => due_ms(record.properties()),
+                SCHEDULE_TOPIC => self.level_due_ms(record),
+                _ => record.store_timestamp_ms(),
+            },
+            level: (record.topic() == SCHEDULE_TOPIC).then(|| record.queue_id().cast_unsigned() + 1),
+            id: id_of(record),
             broker: self.name().to_owned(),
-            physical_offset,
+            physical_offset: record.physical_offset().cast_unsigned(),
             stored_ms: record.store_timestamp_ms(),
             reconsume_times: record.reconsume_times(),
-            ..DelayedMessage::default()
-        })
-    }
-
-    pub(super) fn list_transactions(&self, list: &ListTransactions) -> Result<Page<Transaction>, Problem> {
-        let size = page_size(list.limit)?;
-        let first = first_offset_after(list.after.as_deref(), self.name())?;
-        let open =
-            |from, max| self.broker().transactions().pending_transactions(list.group.as_deref(), from, max);
-        let key = list.key.as_deref();
-        let mut scanned_until = None;
-        let pending = match (self.all_waiting_with_key(&[TRANS_HALF_TOPIC], key)?, key) {
-            (Some(found), _) => {
-                let records = found.iter().filter_map(|slice| RecordView::parse(slice).ok());
-                let offsets: BTreeSet<_> =
-                    records.map(|record| record.queue_offset().cast_unsigned()).collect();
-                let at = |offset: &u64| open(*offset, 1).pop().filter(|half| half.queue_offset == *offset);
-                offsets.range(first..).filter_map(at).take(size + 1).collect()
-            }
-            (None, Some(key)) => {
-                let mut scanned = open(first, SCANNED_MESSAGES_MAX);
-                scanned_until = scanned.get(SCANNED_MESSAGES_MAX - 1).map(|half| half.queue_offset);
-                scanned.retain(|half| self.has_key_at(half.physical_offset, key));
-                scanned
-            }
-            (None, None) => open(first, size + 1),
-        };
-        let mut contents = ContentReader::new(self);
-        let transactions = pending.into_iter().map(|half| Transaction {
-            content: contents.read(half.physical_offset),
-            broker: self.name().to_owned(),
-            offset: half.queue_offset,
-            id: text::shortened(&half.unique_key, 256),
-            topic: half.topic,
-            has_producer: self.broker().clients().producer_group(&half.group).is_some(),
-            producer_group: half.group,
-            stored_ms: half.stored_ms,
-            checks: half.checks,
-        });
-        let page = Page::first_of(transactions, size, Listed::key);
-        let key_at =
-            |offset| Transaction { broker: self.name().to_owned(), offset, ..Default::default() }.key();
-        Ok(Page { after: page.after.or(scanned_until.map(key_at)), items: page.items })
-    }
-
-    pub(super) async fn end_transaction(&self, end: &EndTransaction) -> Result<(), Problem> {
-        let ended = self.server.end_transaction(end.offset, end.end == TransactionEnd::Commit).await;
-        ended.map_err(|error| match problem_of(error) {
-            Problem { kind: ProblemKind::Invalid, detail } => ProblemKind::NotFound.with(detail),
-            other => other,
-        })
+            content: None,
+        }
     }
 }

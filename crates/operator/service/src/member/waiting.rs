@@ -5,11 +5,15 @@ use raftmq_broker::produce::delay::waiting::still_waits;
 use raftmq_broker::queue::message_search::{KeyQuery, KeyedMessages};
 use raftmq_message::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
+use raftmq_store::LogSlice;
 
 use super::local::{LocalMember, problem_of};
 
 /// A list or a search reads at most this many messages that the index names for one key.
 pub(super) const KEYED_MESSAGES_MAX: usize = 4096;
+/// A page for one topic or key looks at this many open transactions, or messages of each delay level.
+pub(super) const SCANNED_MESSAGES_MAX: usize = 2000;
+pub(super) const ALL_TIMES: (i64, i64) = (0, i64::MAX);
 
 impl LocalMember {
     /// Returns true for a delayed message that is not delivered or cancelled, and for the message of an open transaction.
@@ -17,10 +21,7 @@ impl LocalMember {
         let offset = record.queue_offset().cast_unsigned();
         match record.topic() {
             TIMER_TOPIC | SCHEDULE_TOPIC => still_waits(self.state(), record),
-            TRANS_HALF_TOPIC => {
-                let open = self.broker().transactions().pending_transactions(None, offset, 1);
-                open.iter().any(|transaction| transaction.queue_offset == offset)
-            }
+            TRANS_HALF_TOPIC => self.broker().transactions().is_pending(offset),
             _ => false,
         }
     }
@@ -45,6 +46,28 @@ impl LocalMember {
             all.is_partial |= found.is_partial;
         }
         Ok(all)
+    }
+
+    /// Returns every message with a key or an id that still waits in these topics. Returns `None` if the key is so common that
+    /// a page is cheaper to find among all waiting messages.
+    pub(super) fn all_waiting_with_key(
+        &self,
+        topics: &[&str],
+        key: &str,
+    ) -> Result<Option<Vec<LogSlice>>, Problem> {
+        for topic in topics {
+            let query = KeyQuery {
+                topic: (*topic).to_owned(),
+                key: key.to_owned(),
+                stored_ms: ALL_TIMES,
+                max: KEYED_MESSAGES_MAX,
+            };
+            if self.broker().message_search().is_common(&query).map_err(problem_of)? {
+                return Ok(None);
+            }
+        }
+        let found = self.waiting_with_key(topics, key, ALL_TIMES, KEYED_MESSAGES_MAX)?;
+        Ok((!found.is_partial).then_some(found.messages))
     }
 
     /// Returns the time at which a message with a delay level is due.
