@@ -10,10 +10,8 @@ use raftmq_grpc::pb::{self, ClientType, Code, LiteSubscriptionAction};
 use super::call::{Call, CallResult, answer_ok};
 use super::failure::Failure;
 use super::lite_relay::{CHECK_LANGUAGE, ORDER_LANGUAGE, relay, take_turn};
-use super::spelled_names::with_whole_name;
 
 pub(super) async fn sync_subscription(call: &Call, request: &pb::SyncLiteSubscriptionRequest) -> CallResult {
-    let request = &*with_whole_name(&call.metadata, request);
     let names = request.lite_topic_set.as_slice();
     let position = request.offset_option.and_then(|option| option.position);
     let (change, names) = match LiteSubscriptionAction::try_from(request.action) {

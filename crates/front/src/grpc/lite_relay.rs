@@ -16,7 +16,6 @@ use tokio::time::timeout;
 
 use super::call::{Call, CallResult, answer_ok};
 use super::failure::Failure;
-use super::spelled_names::with_whole_name;
 
 /// A relayed call has this as its language, so that it goes no further.
 const RELAY_LANGUAGE: &str = "BROKER";
@@ -138,7 +137,6 @@ async fn ask(
     request: &pb::SyncLiteSubscriptionRequest,
     language: &str,
 ) -> Option<pb::Status> {
-    let request = &*with_whole_name(&call.metadata, request);
     let network = &*call.context.process.world.network;
     let addresses = Some(&broker.broker_addrs).filter(|addresses| !addresses.is_empty())?;
     let send = async |connection: &mut Connection, language: &str| {

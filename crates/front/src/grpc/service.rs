@@ -22,7 +22,7 @@ use super::health::{HEALTH_REQUEST_BYTES_MAX, HealthMethod};
 use super::input::InputMeter;
 use super::methods::{self, ServedBy, Traffic, spec_of};
 use super::output::response_with;
-use super::{clients, forwarding, lite_relay, telemetry};
+use super::{clients, forwarding, lite_relay, spelled_names, telemetry};
 use crate::group::group_context::GroupContext;
 use crate::limits::{
     CLIENT_ID_LEN_MAX, GRPC_ENVELOPE_BYTES, GRPC_REQUEST_BYTES_MAX, GRPC_STRANGER_CALLS_MAX,
@@ -187,11 +187,16 @@ impl Service {
             Traffic::Sends => self.home.process.limits.frame_bytes.saturating_sub(GRPC_ENVELOPE_BYTES),
             Traffic::None | Traffic::Polls => GRPC_REQUEST_BYTES_MAX,
         };
-        let encoded = Box::pin(meter.read_message(body, bytes_max)).await?;
-        let request = match Request::decode(method, encoded.clone()) {
+        let mut encoded = Box::pin(meter.read_message(body, bytes_max)).await?;
+        let mut request = match Request::decode(method, encoded.clone()) {
             Ok(request) => request,
             Err(status) => return Ok(self.refuse_unread(&call, method, &status.into())),
         };
+        if let Request::SyncLiteSubscription(subscription) = &mut request
+            && spelled_names::join_letters(&call.metadata, subscription)
+        {
+            encoded = subscription.encode_to_vec().into();
+        }
         let mut brokers = self.brokers_for(&request).into_iter();
         let result = loop {
             call.context = brokers.next().unwrap_or(call.context);

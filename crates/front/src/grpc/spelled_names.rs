@@ -1,28 +1,23 @@
 //! Mends the subscriptions of one release of the Python client, which lists the letters of a new lite topic instead of its name.
 //! Its consumer would otherwise get nothing until it sends its whole list, up to 30 s later.
 
-use std::borrow::Cow;
-
 use raftmq_grpc::Metadata;
 use raftmq_grpc::pb::{LiteSubscriptionAction, SyncLiteSubscriptionRequest};
 
 /// The language and the version of that client. It adds only one lite topic with each request.
 const SPELLING_CLIENT: (&str, &str) = ("PYTHON", "5.1.2");
 
-pub(super) fn with_whole_name<'a>(
-    client: &Metadata,
-    request: &'a SyncLiteSubscriptionRequest,
-) -> Cow<'a, SyncLiteSubscriptionRequest> {
+/// Replaces the letters in a request with the name that they spell. Returns true if it has changed the request.
+pub(super) fn join_letters(client: &Metadata, request: &mut SyncLiteSubscriptionRequest) -> bool {
     let letters = &request.lite_topic_set;
     let is_spelled = (client.language.as_str(), client.client_version.as_str()) == SPELLING_CLIENT
         && request.action() == LiteSubscriptionAction::PartialAdd
         && letters.len() > 1
         && letters.iter().all(|letter| letter.chars().count() == 1);
     if is_spelled {
-        Cow::Owned(SyncLiteSubscriptionRequest { lite_topic_set: vec![letters.concat()], ..request.clone() })
-    } else {
-        Cow::Borrowed(request)
+        request.lite_topic_set = vec![letters.concat()];
     }
+    is_spelled
 }
 
 #[cfg(test)]
@@ -43,9 +38,10 @@ mod tests {
             let client =
                 Metadata { language: language.into(), client_version: version.into(), ..Metadata::default() };
             let lite_topic_set = names.split(' ').map(str::to_owned).collect();
-            let request =
+            let mut request =
                 SyncLiteSubscriptionRequest { action: action.into(), lite_topic_set, ..Default::default() };
-            assert_eq!(with_whole_name(&client, &request).lite_topic_set.join(" "), expected);
+            assert_eq!(join_letters(&client, &mut request), names != expected);
+            assert_eq!(request.lite_topic_set.join(" "), expected);
         }
     }
 }
