@@ -19,6 +19,8 @@ from functools import cached_property
 from io import BufferedIOBase
 from typing import Any
 
+from lib.commands import Failure
+
 # These are the codes of requests.
 SEND = 10
 PULL = 11
@@ -94,6 +96,11 @@ class Frame:
     @property
     def is_answer(self) -> bool:
         return bool(self.header["flag"] & 1)
+
+
+def check_answer(answer: Frame) -> None:
+    if answer.code != SUCCESS:
+        raise Failure(f"a request has failed with code {answer.code}: {answer.remark}")
 
 
 def decode_binary_header(header: bytes) -> dict[str, Any]:

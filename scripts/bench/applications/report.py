@@ -175,14 +175,15 @@ class Section:
         return section
 
     def own_figures(self) -> str:
-        rate = self.rate_cell
         latency = self.medians("p50_us", "p99_us", unit=1000)
         cost = self.medians("servers_us")
-        cells = [lambda system, row: rate(system, row).rstrip(" †‡"), latency, cost, self.memory_cell]
+        cells = [self.rate_cell, latency, cost, self.memory_cell]
         heading = ["load", "sends a second (range)", "time of a send in ms: median / 99th percentile",
                    "CPU time of all nodes for a message, in µs", "memory of a node, in MiB"]
         lines = ([row.title, *(cell(self.ours[0], row) for cell in cells)] for row in self.rows)
-        return table(heading, lines)
+        figures = table(heading, lines)
+        legend = "† marks a load that had not become steady, and ‡ marks one of the problems below."
+        return f"{figures}\n{wrap(legend)}" if "†" in figures or "‡" in figures else figures
 
     def comparison(self, has_chart: bool) -> str:
         groups = {row.title: shares for row in self.saturated if (shares := self.shares(row, RATE))}
@@ -211,5 +212,7 @@ class Section:
             return
         own = self.without_peers().own_figures()
         sections = {"bench-applications": own, "bench-peers": self.comparison(has_charts),
-                    "bench-deliveries": self.deliveries(has_charts)}
+                    "bench-deliveries": self.deliveries(has_charts),
+                    "bench-problems": bullets("Failures, and consumers that fell behind", self.problems())
+                    or wrap("No send failed, and no consumer fell behind.")}
         yield from ((marker, text) for marker, text in sections.items() if text)

@@ -11,7 +11,7 @@ from bench.benchmarks.security import secured
 from bench.loads import sends
 from bench.systems import RaftMq, System, new_folder, raftmq
 from lib import remoting
-from lib.commands import Failure, find_raftmq, note
+from lib.commands import find_raftmq, note
 
 OPTIONS = {"--seconds": 1.5, "--port-offset": 21000}
 SINGLE_MESSAGES = 2000
@@ -57,8 +57,8 @@ def send_and_filter(address: str, topic: str) -> None:
                             pull.with_fields(subscription="tag0 || tag1"),
                             pull.with_fields(subscription="amount > 5", expressionType="SQL92")]:
                 answer = client.call(request)
-                if request.code == remoting.SEND and answer.code != remoting.SUCCESS:
-                    raise Failure(f"a send has failed with code {answer.code}: {answer.remark}")
+                if request.code == remoting.SEND:
+                    remoting.check_answer(answer)
 
 
 def main(args: Namespace) -> None:

@@ -62,11 +62,6 @@ class Trial:
         return closing(remoting.connect(self.cloud.system.address, LOAD_EXTRA_SECONDS))
 
 
-def check_answer(answer: remoting.Frame) -> None:
-    if answer.code != remoting.SUCCESS:
-        raise Failure(f"a request has failed with code {answer.code}: {answer.remark}")
-
-
 def measure_sends(load: str, trial: Trial) -> Figures:
     trial.create()
     times = f"--warmup {WARM_UP_MS / 1000} --seconds {trial.duration_ms / 1000}"
@@ -88,7 +83,7 @@ def measure_lone_send(trial: Trial) -> Figures:
         for _ in range(LONE_SENDS):
             time.sleep(cloud.real_seconds(QUIET_MS))
             sent_ms = cloud.now_ms()
-            check_answer(producer.call(remoting.send(trial.topic, 0, BODY)))
+            remoting.check_answer(producer.call(remoting.send(trial.topic, 0, BODY)))
             times_ms.append(cloud.now_ms() - sent_ms)
     return {SYNCS: (median(times_ms) - cloud.profile.round_trip_ms) / cloud.profile.sync_ms}
 
@@ -104,9 +99,9 @@ def measure_pull_delivery(trial: Trial) -> Figures:
             time.sleep(cloud.real_seconds(DELIVERY_PAUSE_MS))
             sent_ms = cloud.now_ms()
             producer.write(remoting.send(trial.topic, 0, BODY))
-            check_answer(consumer.read_frame())
+            remoting.check_answer(consumer.read_frame())
             times_ms.append(cloud.now_ms() - sent_ms)
-            check_answer(producer.read_frame())
+            remoting.check_answer(producer.read_frame())
     return {MEDIAN: median(times_ms) / cloud.profile.floor_ms}
 
 
