@@ -499,13 +499,19 @@ async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::
     note_times(&Request::from(search.clone()).with_absolute_times(world.clock.now_ms(), local_to_utc_ms));
     let find = async |search: SearchMessages| {
         let search = Request::from(search).with_absolute_times(world.clock.now_ms(), local_to_utc_ms);
-        Ok::<_, Problem>(split_answer::<Page<Message>>(&operator.fetch(search).await?)?.0.items)
+        let (page, warnings) = split_answer::<Page<Message>>(&operator.fetch(search).await?)?;
+        Ok::<_, Problem>((page.items, warnings))
     };
-    let mut found = find(search.clone()).await?;
+    let (mut found, mut warnings) = find(search.clone()).await?;
     // A delayed message waits in a system topic.
     if found.is_empty() && search.topic.is_some() {
-        found = find(SearchMessages { topic: None, ..search.clone() }).await?;
+        (found, warnings) = find(SearchMessages { topic: None, ..search.clone() }).await?;
         found.retain(|message| message.properties.get(names::REAL_TOPIC) == search.topic.as_ref());
+    }
+    if found.is_empty() && !warnings.is_empty() {
+        let problem =
+            "no message was found with this key or id, but the search was incomplete: see the warning above";
+        return Err(ProblemKind::NotFound.with(problem).into());
     }
     if found.is_empty() {
         let problem = "no message has this key or id: it may have expired, or need a right to its topic";

@@ -52,9 +52,9 @@ fn list_fails_instead_of_hiding_a_damaged_message_and_the_ones_behind_it() {
         let position = bytes.windows(DAMAGED_BODY.len()).position(|part| part == DAMAGED_BODY).unwrap();
         FlippedByte::flip_in_file(&segment, position as u64).unwrap();
         let node = start();
-        for query in ["limit=10", "key=shared"] {
-            let answer = api(admin, &format!("GET /{list}?{query}"), &Value::Null);
-            assert!(answer.status >= 500 && answer.body.contains("corrupt"), "{properties} {}", answer.body);
+        for path in [format!("{list}?limit=10"), format!("{list}?key=shared"), "messages?id=id1".to_owned()] {
+            let answer = api(admin, &format!("GET /{path}"), &Value::Null);
+            assert!(answer.status >= 500 && answer.body.contains("corrupt"), "{path}: {}", answer.body);
         }
         stop(node);
     }

@@ -82,7 +82,7 @@ impl MessageSearch {
     /// Returns the newest messages with a key that are in the log or carried, oldest first. Blocks on the disk.
     ///
     /// # Errors
-    /// The index cannot be read.
+    /// The index or one of these messages cannot be read now.
     pub fn find(&self, query: &KeyQuery) -> Result<Vec<LogSlice>, Error> {
         self.find_where(query, |_| true)
     }
@@ -111,16 +111,20 @@ impl MessageSearch {
         let mut is_partial = hits.len() == query.max;
         let mut found = Vec::new();
         for position in hits {
-            let record = self.matching_record(query, position);
-            found.extend(record.map_err(|error| Error::Store(error.to_string()))?.filter(is_wanted));
+            found.extend(self.matching_record(query, position)?.filter(is_wanted));
         }
         if self.replica.state().carried.has_topic(&query.topic) {
             let hits = self.index_hits(query, PARCEL_TOPIC, (query.stored_ms.0, i64::MAX), query.max)?;
             is_partial |= hits.len() == query.max;
-            let carried = hits.into_iter().flat_map(|position| self.matching_in_parcel(query, position));
-            let mut carried = carried.fuse();
-            found.extend(carried.by_ref().take(query.max).filter(is_wanted));
-            is_partial |= carried.next().is_some();
+            let mut carried = Vec::new();
+            for position in hits {
+                carried.extend(self.matching_in_parcel(query, position)?);
+                if carried.len() > query.max {
+                    is_partial = true;
+                    break;
+                }
+            }
+            found.extend(carried.into_iter().take(query.max).filter(is_wanted));
         }
         Ok(KeyedMessages { messages: newest_first(found, usize::MAX), is_partial })
     }
@@ -144,13 +148,13 @@ impl MessageSearch {
     ) -> Result<Vec<LogSlice>, Error> {
         let is_wanted = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| is_wanted(&record));
         let mut found = self.search_index(query, &query.topic, query.stored_ms, |position| {
-            Vec::from_iter(self.matching_record(query, position).ok().flatten().filter(is_wanted))
+            Ok(Vec::from_iter(self.matching_record(query, position)?.filter(is_wanted)))
         })?;
         if found.len() < query.max && self.replica.state().carried.has_topic(&query.topic) {
             // A parcel is stored later than the messages in it.
             let since = (query.stored_ms.0, i64::MAX);
             found.extend(self.search_index(query, PARCEL_TOPIC, since, |position| {
-                self.matching_in_parcel(query, position).filter(is_wanted).collect()
+                Ok(self.matching_in_parcel(query, position)?.filter(is_wanted).collect())
             })?);
         }
         Ok(limit_reply_bytes(newest_first(found, query.max)))
@@ -163,13 +167,20 @@ impl MessageSearch {
         query: &KeyQuery,
         topic: &str,
         stored_ms: (i64, i64),
-        read: impl Fn(u64) -> Vec<LogSlice>,
+        read: impl Fn(u64) -> Result<Vec<LogSlice>, Error>,
     ) -> Result<Vec<LogSlice>, Error> {
         let mut hits_max = query.max;
         loop {
             let hits = self.index_hits(query, topic, stored_ms, hits_max)?;
             let count = hits.len();
-            let found: Vec<_> = hits.into_iter().flat_map(&read).take(query.max).collect();
+            let mut found = Vec::new();
+            for position in hits {
+                found.extend(read(position)?);
+                if found.len() >= query.max {
+                    found.truncate(query.max);
+                    break;
+                }
+            }
             // If false hits (hash collisions, or messages just outside the time range) left too few results and the index may
             // have more entries, query it again with a higher limit.
             if found.len() < query.max && count == hits_max && hits_max < QUERY_INDEX_ENTRIES_MAX {
@@ -182,8 +193,12 @@ impl MessageSearch {
 
     /// Returns the matching messages in the parcel at a physical offset, the newest first. A parcel that has been
     /// replaced has none, and neither has one of a deleted topic.
-    fn matching_in_parcel(&self, query: &KeyQuery, physical_offset: u64) -> impl Iterator<Item = LogSlice> {
-        let parcel = self.replica.store().indexed_record(physical_offset).ok().flatten();
+    fn matching_in_parcel(
+        &self,
+        query: &KeyQuery,
+        physical_offset: u64,
+    ) -> Result<impl Iterator<Item = LogSlice>, Error> {
+        let parcel = self.indexed_record(physical_offset)?;
         let number = parcel.as_ref().and_then(|slice| {
             let record = RecordView::parse(slice).ok().filter(|record| record.topic() == PARCEL_TOPIC)?;
             Some(record.queue_offset().cast_unsigned())
@@ -197,7 +212,11 @@ impl MessageSearch {
         };
         let messages =
             parcel.filter(|_| number.is_some()).and_then(|slice| unpack(&slice)).unwrap_or_default();
-        messages.into_iter().rev().map(|(_, message)| message).filter(is_match)
+        Ok(messages.into_iter().rev().map(|(_, message)| message).filter(is_match))
+    }
+
+    fn indexed_record(&self, physical_offset: u64) -> Result<Option<LogSlice>, Error> {
+        self.replica.store().indexed_record(physical_offset).map_err(|error| Error::Store(error.to_string()))
     }
 
     /// Returns the newest messages whose tag equals `query.key`, in log order. Reads at most [`QUERY_QUEUE_UNITS_MAX`]
@@ -264,13 +283,9 @@ impl MessageSearch {
     }
 
     /// Returns the record at a physical offset if it matches the query and its topic still contains it.
-    fn matching_record(
-        &self,
-        query: &KeyQuery,
-        physical_offset: u64,
-    ) -> Result<Option<LogSlice>, StoreError> {
+    fn matching_record(&self, query: &KeyQuery, physical_offset: u64) -> Result<Option<LogSlice>, Error> {
         let store = self.replica.store();
-        let Some(slice) = store.indexed_record(physical_offset)? else { return Ok(None) };
+        let Some(slice) = self.indexed_record(physical_offset)? else { return Ok(None) };
         let Ok(record) = RecordView::parse(&slice) else { return Ok(None) };
         // The index keeps the keys of deleted topics, so check that the message is still in its ConsumeQueue. If the queue cannot
         // be read, assume that it is.

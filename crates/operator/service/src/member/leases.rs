@@ -106,7 +106,11 @@ impl LocalMember {
             .map(|id| (short_id(&id), id))
             .collect();
         let describe = |(at, lease): (u64, ListedLease)| {
-            let cause = || format!("the message at the physical offset {at} cannot be read now");
+            let cause = || {
+                format!(
+                    "the message at the physical offset {at} cannot be read now: `raftmq status` shows whether the log is corrupt or the archive is down"
+                )
+            };
             self.in_flight_message(at, lease, &owners).ok_or_else(|| problem_of(Error::Store(cause())))
         };
         let messages: Vec<_> = oldest.into_iter().map(describe).collect::<Result<_, _>>()?;
