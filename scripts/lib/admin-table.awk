@@ -1,4 +1,4 @@
-# Prints the table of docs/reports/mqadmin.md from the list of commands and a file of verdicts for each version (name|same or the reason
+# Prints the full table of scripts/compat/admin from the list of commands and a file of verdicts for each version (name|same or the reason
 # for the difference), in the order of -v versions="A B".
 BEGIN { count = split(versions, version_of, " ") }
 

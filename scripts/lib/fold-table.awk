@@ -1,19 +1,20 @@
-# Folds the first Markdown table of its input, whose sections begin with a row in bold. Rows without a finding
-# become counts in that row. Their cells say only "ok", "same", or "–" for a case that does not apply.
-# Footnotes that no remaining row uses are left out.
+# Folds the first Markdown table of its input, whose sections begin with a row in bold. Only the rows with a finding remain, and one
+# row counts the others, whose cells say only "ok", or "–" for a case that does not apply. If the table has a section "Total", its
+# rows replace that count. Only the footnotes of failures remain.
 BEGIN { FS = "|" }
 
 function has_finding(    i, cell) {
   for (i = 3; i < NF; i++) {
     cell = $i
     gsub(/<sup>[0-9]+<\/sup>| /, "", cell)
-    if (cell !~ /^(ok|same|–|ok\/–)$/) return 1
+    if (cell !~ /^(ok|–|ok\/–)$/) return 1
   }
   return 0
 }
 
 # renumber: returns a row whose footnotes are numbered in the order of their use
 function renumber(row,    result, old) {
+  gsub(/– <sup>[0-9]+<\/sup>/, "–", row)
   while (match(row, /<sup>[0-9]+/)) {
     old = substr(row, RSTART + 5, RLENGTH - 5)
     if (!(old in numbers)) numbers[old] = ++notes
@@ -21,16 +22,6 @@ function renumber(row,    result, old) {
     row = substr(row, RSTART + RLENGTH)
   }
   return result row
-}
-
-function print_section(    i) {
-  if (title == "") return
-  printf "|%s|", title
-  for (i = 3; i < width; i++) printf "%s |", passed[i] ? " " passed[i] " " word : folded ? " –" : ""
-  printf "\n%s", findings
-  title = findings = ""
-  folded = 0
-  split("", passed)
 }
 
 !/^\|/ { is_behind_table = 1 }
@@ -45,21 +36,23 @@ is_behind_table {
   next
 }
 
-/^\| \*\*/ { print_section(); title = $2; width = NF; next }
+/^\| \*\*/ { title = $2; width = NF; next }
 
 title == "" { print; next }
 
-has_finding() { findings = findings renumber($0) "\n"; next }
+title == " **Total** " { totals = totals $0 "\n"; next }
 
-{
-  folded++
-  for (i = 3; i < NF; i++) {
-    if (match($i, /ok|same/)) { passed[i]++; word = substr($i, RSTART, RLENGTH) }
-  }
-}
+has_finding() { print renumber($0); next }
+
+{ for (i = 3; i < NF; i++) if ($i ~ /ok/) passed[i]++ }
 
 END {
-  print_section()
+  if (totals == "") {
+    totals = "| All other cases |"
+    for (i = 3; i < width; i++) totals = totals " " (passed[i] ? passed[i] " ok" : "–") " |"
+    totals = totals "\n"
+  }
+  printf "%s", totals
   if (notes) print ""
   for (i = 1; i <= notes; i++) print i ". " texts[i]
   if (rest != "") print rest

@@ -121,8 +121,9 @@ class Section:
         if 0 < len(samples) < self.settings["rounds"]:
             yield f"only {len(samples)} of {self.settings['rounds']} rounds were measured"
 
-    def problems(self) -> Iterator[str]:
-        for system, title in self.titles.items():
+    def problems(self, systems: Iterable[str]) -> Iterator[str]:
+        for system in systems:
+            title = self.titles[system]
             for row in self.rows:
                 if flaws := list(self.flaws(system, row)):
                     yield f"{title}; {row.title}: {'; '.join(flaws)}."
@@ -157,7 +158,7 @@ class Section:
                       self.medians(*PERCENTILES, unit=1000)),
             self.grid("The latency of a delivery in ms, as p50 / p99 / p99.9:", systems, fixed,
                       self.medians(*(f"delivery_{name}" for name in PERCENTILES), unit=1000)),
-            bullets("Failures, and consumers that fell behind", self.problems()),
+            bullets("Failures, and consumers that fell behind", self.problems(self.titles)),
             self.warm_ups(),
         ]
         return "\n".join(filter(None, parts))
@@ -211,8 +212,9 @@ class Section:
         if not self.ours:
             return
         own = self.without_peers().own_figures()
+        problems = self.problems([self.ours[0], *self.settings["peers"]])
         sections = {"bench-applications": own, "bench-peers": self.comparison(has_charts),
                     "bench-deliveries": self.deliveries(has_charts),
-                    "bench-problems": bullets("Failures, and consumers that fell behind", self.problems())
+                    "bench-problems": bullets("Failures, and consumers that fell behind", problems)
                     or wrap("No send failed, and no consumer fell behind.")}
         yield from ((marker, text) for marker, text in sections.items() if text)

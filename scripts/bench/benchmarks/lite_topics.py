@@ -49,9 +49,9 @@ class Row(NamedTuple):
 
 
 ROWS = [
-    Row("kill to the first send, in ms", "empty group", "failover", "send_ms", at_most=1.5),
-    Row("kill to the first receive, in ms", "empty group", "failover", "receive_ms", at_most=1.5),
-    Row("start until the node is ready, in ms", "empty group", "failover", "start_ms"),
+    Row("kill to the first send, in ms", "empty broker group", "failover", "send_ms", at_most=1.5),
+    Row("kill to the first receive, in ms", "empty broker group", "failover", "receive_ms", at_most=1.5),
+    Row("start until the node is ready, in ms", "empty broker group", "failover", "start_ms"),
     Row("gRPC sends a second", "ordinary topic", "grpc", "rate", at_least=0.7),
     Row("remoting sends a second", "ordinary topic", "remoting", "rate", at_least=0.7),
     # The margin is for noise. A cost that grew with the children would be far above it.
@@ -191,7 +191,7 @@ def main(args: Namespace) -> bool:
         note(f"the peak before a segment is deleted: {max(samples):,.0f} MiB")
         full.purge_segment()
     rows = [
-        [f"memory {when}, in MiB", f"{mib:,.0f}", f"empty group: {samples[0]:,.0f}", "–",
+        [f"memory {when}, in MiB", f"{mib:,.0f}", f"empty broker group: {samples[0]:,.0f}", "–",
          f"under {MEMORY_MIB_MAX} MiB" + ", missed" * (mib >= MEMORY_MIB_MAX)]
         for when, mib in (("when all is consumed", consumed), ("at its peak", max(consumed, *samples)))
     ]

@@ -72,7 +72,7 @@ def main() -> None:
     if results.load("rates"):
         results.put_table("docs/reports/grpc.md", "speed tables", speed.tables())
     if results.load("failover"):
-        results.put_table("docs/reports/failover.md", "gRPC tables", failover.tables())
+        results.put_table("docs/reports/failover.md", "gRPC tables", results.merge_clients(failover.tables()))
 
 
 if __name__ == "__main__":

@@ -78,32 +78,32 @@ separate_proxy = partial(run_rocketmq, mode="cluster")
 
 FAULTS: dict[str, Fault[Any]] = {
     "rolling": Fault[Group](
-        "RaftMQ: rolling restart", "The three members are stopped (SIGTERM) 5 s apart, the leader first. The supervisor starts each again.",
+        "RaftMQ: rolling restart", "RaftMQ's nodes are stopped (SIGTERM) 5 s apart.",
         run_group, stop_each,
     ),
     "rolling-supervisors": Fault[Group](
         "RaftMQ: rolling restart with the supervisors",
-        "`raftmq cluster restart` restarts each node with its supervisor, so the node's ports are closed for a moment.",
+        "RaftMQ's nodes are restarted with their supervisors, which closes their ports for a moment.",
         run_group, lambda group: asyncio.to_thread(group.cluster, "restart"),
     ),
     "kill": Fault[Group](
-        "RaftMQ: each member is killed", "The three members are killed (SIGKILL) 5 s apart, the leader first. The supervisor starts each again.",
+        "RaftMQ: each member is killed", "RaftMQ's nodes are killed (SIGKILL) 5 s apart.",
         run_group, partial(kill_each, restart=False),
     ),
     "hang": Fault[Group](
-        "RaftMQ: each member hangs", "The three members are suspended (SIGSTOP) 10 s apart, the leader first. The supervisor replaces each.",
+        "RaftMQ: each member hangs", "RaftMQ's nodes hang (SIGSTOP), 10 s apart.",
         run_group, suspend_each,
     ),
     "kill-unsupervised": Fault[Group](
-        "RaftMQ without a supervisor: each member is killed", "The three members are killed in turn, the leader first. Each stays away for 5 s.",
+        "RaftMQ without a supervisor: each member is killed", "RaftMQ's nodes have no supervisor. Each is killed and stays away for 5 s.",
         unsupervised_group, partial(kill_each, restart=True),
     ),
     "proxy-restart": Fault[RocketMq](
-        "RocketMQ: the proxy is restarted", "The proxy is asked to stop (SIGTERM), and is started again as soon as it has ended.",
+        "RocketMQ: the proxy is restarted", "RocketMQ's proxy is stopped (SIGTERM) and started again.",
         separate_proxy, partial(restart_proxy, how=signal.SIGTERM),
     ),
     "proxy-kill": Fault[RocketMq](
-        "RocketMQ: the proxy is killed", "The proxy is killed (SIGKILL), and is started again at once.",
+        "RocketMQ: the proxy is killed", "RocketMQ's proxy is killed (SIGKILL) and started again.",
         separate_proxy, partial(restart_proxy, how=signal.SIGKILL),
     ),
 }

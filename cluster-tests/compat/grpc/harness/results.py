@@ -40,6 +40,12 @@ def fold(table: str) -> str:
     return subprocess.check_output(["awk", "-f", program], input=table, encoding="utf-8").rstrip("\n")
 
 
+def merge_clients(tables: str) -> str:
+    """Replaces the table of each fault by one row, with the ranges over all clients."""
+    command = ["awk", "-v", "over=client", "-f", str(REPOSITORY / "scripts/lib/merge-rows.awk")]
+    return subprocess.check_output(command, input=tables, encoding="utf-8").rstrip("\n")
+
+
 def put_table(page: str, marker: str, table: str) -> None:
     """Replaces the text between the lines `<!-- MARKER -->` and `<!-- end of MARKER -->` of a page."""
     path = REPOSITORY / page
