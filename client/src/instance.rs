@@ -142,7 +142,9 @@ impl ClientInstance {
     pub(crate) fn join_group(&self, group: &str, member: Weak<dyn GroupMember>) -> Result<(), ClientError> {
         let mut groups = self.groups.lock();
         if groups.consumers.get(group).is_some_and(|other| other.strong_count() > 0) {
-            let reason = format!("this client has a consumer of group {group} already; use another client");
+            let reason = format!(
+                "this client has a consumer of the consumer group {group} already; use another client"
+            );
             return Err(ClientError::Invalid(reason));
         }
         groups.consumers.insert(group.to_owned(), member);
@@ -171,7 +173,8 @@ impl ClientInstance {
         let transactions = &mut self.groups.lock().transactions;
         transactions.retain(|_, member| member.strong_count() > 0);
         if transactions.contains_key(group) {
-            let reason = format!("this client has a transaction producer of group {group} already");
+            let reason =
+                format!("this client has a transaction producer of the producer group {group} already");
             return Err(ClientError::Invalid(reason));
         }
         transactions.insert(group.to_owned(), Arc::downgrade(member));
@@ -317,7 +320,8 @@ impl ClientInstance {
                     tracing::debug!(
                         addr,
                         %error,
-                        "a broker was not notified that this client has left a group"
+                        "a broker was not notified that this client has left a consumer group or a producer \
+                         group"
                     );
                 }
             });

@@ -85,7 +85,7 @@ impl NameServers {
         let answer = self.first_answer(&mut requests, &mut failures).await;
         answer.ok_or_else(|| ClientError::NameServer {
             reason: format!(
-                "none can be used; are the addresses right, and is one running? {}",
+                "no name server can be used; are the addresses right, and is one running? {}",
                 failures.join("; ")
             ),
         })

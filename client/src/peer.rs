@@ -32,7 +32,8 @@ pub(crate) fn handle_broker_request(instance: &Arc<ClientInstance>, request: Pee
     let group = request.command.ext.get(field).unwrap_or_default().into_owned();
     let Some(member) = instance.member(&group) else {
         let answer = Command::response_to(&request.command, response::SYSTEM_ERROR);
-        return request.reply(answer.with_remark(format!("this client has no consumer of group {group}")));
+        return request
+            .reply(answer.with_remark(format!("this client has no consumer of the consumer group {group}")));
     };
     match code {
         request::NOTIFY_CONSUMER_IDS_CHANGED => member.rebalance_now(),
@@ -49,7 +50,7 @@ fn check_transaction(instance: &Arc<ClientInstance>, request: PeerRequest) {
         None => tracing::debug!(
             addr = request.addr(),
             group,
-            "a broker checks a transaction of a group that has no producer in this client"
+            "a broker checks a transaction of a producer group that has no producer in this client"
         ),
     }
 }

@@ -336,7 +336,7 @@ pub trait BatchCompletion: Send + Sync {
 
 /// A change needs a higher feature level than its group has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this needs feature level {needed}, and the group is at {level} ({cause})")]
+#[error("this needs feature level {needed}, and the broker group is at {level} ({cause})")]
 pub struct MissingFeatureLevel {
     pub needed: FeatureLevel,
     pub level: FeatureLevel,

@@ -558,8 +558,8 @@ impl Clocks {
                 tracing::error!(
                     event = "clock-skew",
                     ms = away_ms,
-                    "this node's clock is far from the median of the voters' clocks, by which messages are now \
-                     stamped: check the time synchronization of this node"
+                    "this node's clock is far from the median of the voters' clocks, so messages now get \
+                     their timestamps from that median: check the time synchronization of this node"
                 );
             }
         }

@@ -156,7 +156,7 @@ impl Endpoint {
         let mut groups = inner.groups.lock();
         if groups.services.contains_key(group) {
             return Err(StartError::Config(format!(
-                "this process already has a member of the group {group}"
+                "this process already has a member of the broker group {group}"
             )));
         }
         if groups.accepting.is_none() {
@@ -307,7 +307,7 @@ impl EndpointInner {
             None => Err(io::Error::other(format!("{NO_MEMBER_REASON} {group}"))),
             Some(ServiceState::Starting) => Err(io::Error::new(
                 io::ErrorKind::ConnectionReset,
-                format!("the member of the group {group} is starting"),
+                format!("the member of the broker group {group} is starting"),
             )),
             Some(ServiceState::Repairing(server)) => {
                 server.admit_caller(stream, received, theirs).await?;

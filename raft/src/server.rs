@@ -156,7 +156,7 @@ impl GroupServer {
         // member was stopped or backed up.
         let has_newer_log = own.group.is_some() && theirs.group == own.group && theirs.last > own.last;
         if !has_newer_log && !self.membership_lookup.has_node(node) {
-            return Err(format!("node {node} is not a member of this group"));
+            return Err(format!("node {node} is not a member of this broker group"));
         }
         Ok(())
     }
@@ -633,7 +633,7 @@ impl RequestHandler {
     fn report_fork(&self, evidence: &str) -> io::Error {
         let directory = self.store.path_of("");
         let reason = format!(
-            "the group's log has forked, as the directory {} shows: {evidence}. {FORK_ADVICE}",
+            "the broker group's log has forked, as the directory {} shows: {evidence}. {FORK_ADVICE}",
             directory.display()
         );
         // The first reason stays.

@@ -86,7 +86,7 @@ pub(crate) async fn exchange(
     let advice = if stream.is_encrypted() {
         ""
     } else {
-        "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE, or for a node its settings tls_..."
+        "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE, or on a node the settings tls_..."
     };
     let is_query = method == "GET";
     let of_query = if is_snapshot(path) { SNAPSHOT_TIMEOUT } else { REQUEST_TIMEOUT };
@@ -132,7 +132,11 @@ pub(crate) fn problem_of(addr: &str, status: u16, body: &str) -> Problem {
         _ => ProblemKind::Failed,
     };
     let answer: Value = serde_json::from_str(body).unwrap_or_default();
-    let text = if body.starts_with('<') { "a web page, so this is no node's answer" } else { body.trim() };
+    let text = if body.starts_with('<') {
+        "a web page, so the answer does not come from a node"
+    } else {
+        body.trim()
+    };
     let reason = answer["reason"].as_str().map_or_else(|| shortened(text, 200), str::to_owned);
     kind.with(format!("{addr} answered {status}: {reason}"))
 }

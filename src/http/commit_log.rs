@@ -96,7 +96,7 @@ impl LogServer {
                 Err(error_response(StatusCode::NOT_FOUND, "not found", reason))
             }
             Some(Err(error)) => Err(failed(error.to_string())),
-            None => Err(failed("the node stops".to_owned())),
+            None => Err(failed("the node is stopping".to_owned())),
         }
     }
 }

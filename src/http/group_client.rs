@@ -235,7 +235,9 @@ impl AdminClient<'_> {
                 let reason = reported.waits.map(|why| format!(": {why}")).unwrap_or_default();
                 let seconds = ELECTION_TIMEOUT.as_secs();
                 let problem = match reported.leader_id {
-                    Some(node) => format!("node {node} leads, but is out of reach: give its HTTP address"),
+                    Some(node) => format!(
+                        "node {node} leads, but cannot be reached: give the HTTP address of that node"
+                    ),
                     None => format!("{} has known no leader for {seconds} s{reason}", self.addr),
                 };
                 return Err(ProblemKind::Unavailable.with(problem).into());

@@ -22,16 +22,17 @@ const PATHS: [(&str, &str); 25] = [
         "/topics",
         "topics with their queues and offsets; ?system=true for system topics; ?after=NAME for the next page",
     ),
-    ("/groups", "subscription groups with their committed offsets; ?after=NAME for the next page"),
+    ("/groups", "consumer groups with their committed offsets; ?after=NAME for the next page"),
     (
         "/groups/NAME",
-        "one group: members, subscriptions, lag, locks, pending resets, retries and dead letters",
+        "one consumer group: members, subscriptions, lag, locks, pending resets, retries and dead letters",
     ),
     ("/delay", "progress of the delivery of delayed messages"),
     (
         "/transactions",
-        "transactions that nobody has ended; ?group=NAME a producer group's; ?after=OFFSET the next page; POST \
-         {\"end\": \"commit\"} or {\"end\": \"rollback\"} to /transactions/OFFSET ends one",
+        "transactions that nobody has ended; ?group=NAME for those of one producer group; ?after=OFFSET for \
+         the next page; POST {\"end\": \"commit\"} or {\"end\": \"rollback\"} to /transactions/OFFSET ends \
+         one",
     ),
     (
         "/retention",
@@ -42,20 +43,24 @@ const PATHS: [(&str, &str); 25] = [
         "the extent of the committed log; /commitlog/OFFSET and /snapshots/OFFSET return its bytes, for `raftmq backup`",
     ),
     ("/stats", "counters since the start, and rates per second"),
-    ("/settings", "the group's settings; POST {\"name\": NAME, \"value\": TEXT} changes one"),
+    ("/settings", "the broker group's settings; POST {\"name\": NAME, \"value\": TEXT} changes one"),
     ("/upgrade", "POST {\"finish\": true} finishes an upgrade, as `raftmq cluster finish-upgrade` does"),
     ("/users", "the users and their rules; POST and DELETE on /users/NAME change one, as `raftmq user` does"),
     ("/login", "with access control: POST with a password sets a cookie, and POST to /logout removes it"),
     ("/audit", "with access control: the latest changes and denied requests on this node"),
-    ("/metrics", "the metrics of all the node's groups, for Prometheus"),
+    ("/metrics", "the metrics of all the node's broker groups, for Prometheus"),
     ("/logs", "the latest lines of this process's log"),
     ("/health", "200 while the node runs, otherwise 503 with the reason"),
     ("/health/serving", "200 while a balancer should send clients to this node, otherwise 503"),
-    ("/health/ready", "200 while every group can count on its member, otherwise 503 with the reason"),
-    ("/brokers", "the node's groups by broker name"),
+    (
+        "/health/ready",
+        "200 while every broker group can rely on its member on this node, otherwise 503 with the reason",
+    ),
+    ("/brokers", "the node's broker groups by broker name"),
     (
         "/brokers/BROKER/cluster",
-        "one of these groups; the paths above exist below /brokers/BROKER, except /login, /audit, /metrics and /logs",
+        "one of these broker groups; the paths above exist below /brokers/BROKER, except /login, /audit, \
+         /metrics and /logs",
     ),
     ("/", "this list"),
 ];

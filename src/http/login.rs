@@ -92,10 +92,12 @@ impl Gate {
         self.authenticate(headers, peer.ip()).map_err(|(claimed, denial)| {
             if (self.users)().version() == 0 {
                 let remedy = if self.has_initial_users {
-                    "a new cluster imports initial_acl_file only when all its nodes and all name servers in namesrv \
-                     answer, so start those that are down; the logs of the nodes name the one that is missing"
+                    "a new cluster imports initial_acl_file only when all its nodes and all name servers in \
+                     namesrv answer, so start those that are down; the logs of the nodes say which node or \
+                     name server is missing"
                 } else {
-                    "if the first broker group is down, start it; if the cluster has no users, set initial_acl_file, or create one with RAFTMQ_CLIENT_ACL_KEY_FILE"
+                    "if the first broker group is down, start it; if the cluster has no users, set \
+                     initial_acl_file, or create a user with RAFTMQ_CLIENT_ACL_KEY_FILE"
                 };
                 return ProblemKind::Unavailable.with(format!(
                     "this node knows no users yet, or reaches no leader that confirms them: ask another node; {remedy}"

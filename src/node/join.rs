@@ -33,7 +33,7 @@ struct JoinedGroup {
 
 impl JoinedGroup {
     fn to_text(&self) -> anyhow::Result<String> {
-        serde_json::to_string(self).context("encode the settings of the group")
+        serde_json::to_string(self).context("encode the settings of the broker group")
     }
 
     /// Returns the same settings with their checksum.
@@ -127,7 +127,7 @@ fn read_settings(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Option<JoinedGro
     {
         tracing::warn!(
             event = "disk-failure",
-            "cannot write the second copy of the group's settings: {error:#}"
+            "cannot write the second copy of the broker group's settings: {error:#}"
         );
     }
     Ok(joined)
@@ -164,7 +164,11 @@ async fn fetch_settings(args: &BrokerArgs, addr: &str, world: &World) -> anyhow:
     let role = if args.join_as_learner { "learner" } else { "voter" };
     let role_result = set_role(&*world.network, addr, &cluster.broker_name, (args.id, role)).await;
     role_result.with_context(|| format!("--join {addr}"))?;
-    tracing::info!(group = cluster.broker_name, node = args.id, "the group accepts this node as a {role}");
+    tracing::info!(
+        group = cluster.broker_name,
+        node = args.id,
+        "the broker group accepts this node as a {role}"
+    );
     Ok(JoinedGroup {
         cluster: cluster.cluster,
         broker_name: cluster.broker_name,

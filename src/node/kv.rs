@@ -59,7 +59,8 @@ impl GroupKv {
                 event = "upgrade-unfinished",
                 namespace = change.namespace,
                 key = change.key,
-                "this value is in memory only until the upgrade of {name} is finished and another is set"
+                "this value is in memory only until the upgrade of {name} is finished and you set another \
+                 value"
             );
             return Arc::make_mut(&mut self.unreplicated.write()).apply(&change, KvLimits::default());
         }

@@ -126,7 +126,7 @@ impl MemberLogins<'_> {
                     tracing::warn!(
                         event = "no-users",
                         broker = self.member.name(),
-                        "this node was away, and {NO_WITNESS_REASON}"
+                        "this node was offline, and {NO_WITNESS_REASON}"
                     );
                 }
                 return false;

@@ -96,14 +96,15 @@ impl MemberConfig {
         }
         let ServedGroup { name, listen } = group;
         if groups.iter().filter(|other| other.name == *name).count() > 1 {
-            bail!("the group {name} is given twice: give each group a name of its own");
+            bail!("the broker group {name} is given twice: give each broker group a name of its own");
         }
         let advertise = advertised_address(args, group)?;
         let has_same_address =
             |other: &&ServedGroup| advertised_address(args, other).is_ok_and(|address| address == advertise);
         if groups.iter().filter(has_same_address).count() > 1 {
             bail!(
-                "clients cannot tell the group {name} from another one at {advertise}: give each a port of its own"
+                "clients cannot tell the broker group {name} from another broker group at {advertise}: give \
+                 each broker group a port of its own"
             );
         }
         let broker = BrokerConfig {

@@ -54,7 +54,7 @@ impl ExclusiveResource {
 /// Renames this process to `STOPPING_PROCESS_NAME`, so that a process started to replace it waits for it to exit.
 pub(crate) fn announce_stop() {
     if let Err(error) = set_process_name(STOPPING_PROCESS_NAME) {
-        tracing::debug!(%error, "cannot rename this process; the next one does not know that it is stopping");
+        tracing::debug!(%error, "cannot rename this process; the next process does not know that it is stopping");
     }
 }
 
@@ -114,7 +114,8 @@ async fn wait_until_free(
         if search_began.saturating_duration_since(first_found) >= timeout {
             let waited = if timeout.is_zero() { String::new() } else { format!(" after {timeout:?}") };
             bail!(
-                "{resource} is in use by {occupant}{waited}: stop that process, or change this one's flags"
+                "{resource} is in use by {occupant}{waited}: stop that process, or change the flags of this \
+                 node"
             );
         }
         let current = Some((resource, occupant));

@@ -51,6 +51,6 @@ pub(crate) fn restrict(path: &Path) {
         && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
     {
         let path = path.display();
-        tracing::warn!(event = "host-setup", %error, "cannot close {path} to other users: check its owner");
+        tracing::warn!(event = "host-setup", %error, "cannot remove other users' access to {path}: check its owner");
     }
 }

@@ -124,7 +124,7 @@ pub(super) async fn group(
 ) -> Answer {
     let Path(name) = name.map_err(bad_request)?;
     let server = running(&member)?.server;
-    let missing = error_response(StatusCode::NOT_FOUND, "not found", format!("no group {name:?}"));
+    let missing = error_response(StatusCode::NOT_FOUND, "not found", format!("no consumer group {name:?}"));
     // The report may cover tens of thousands of queues.
     let report = threads.run(move || server.group_report(&name).map(|report| json!(report))).await;
     report.ok_or_else(failed)?.map(respond).ok_or(missing)

@@ -65,7 +65,8 @@ pub(crate) fn run(args: &CertArgs, world: &World) -> anyhow::Result<()> {
     let authority = open_authority(&args.dir, now_ms)?;
     if is_new {
         print_line(format_args!(
-            "created an authority: give {dir}/ca.pem to nodes and clients, and keep {dir}/ca.key safe"
+            "created a certificate authority: give {dir}/ca.pem to nodes and clients, and keep {dir}/ca.key \
+             safe"
         ))?;
     }
     issue(
@@ -85,14 +86,16 @@ pub(super) fn open_authority(dir: &Path, now_ms: i64) -> anyhow::Result<Authorit
             Authority::from_key(&read(&key_file)?).with_context(|| key_file.display().to_string())?;
         ensure!(
             authority.has_certificate(&read(&certificate_file)?),
-            "`raftmq cert` has not created the authority in {}: issue certificates with the tool that has, or choose another --dir",
+            "`raftmq cert` has not created the certificate authority in {}: issue certificates with the \
+             tool that created it, or choose another --dir",
             dir.display()
         );
         return Ok(authority);
     }
     ensure!(
         !certificate_file.exists(),
-        "{} has no ca.key beside it: run this where the authority was created, or choose another --dir",
+        "{} has no ca.key beside it: run this where the certificate authority was created, or choose \
+         another --dir",
         certificate_file.display()
     );
     fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;

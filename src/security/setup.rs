@@ -109,7 +109,7 @@ impl SecurityFolder {
         issue(&open_authority(&self.path, now_ms)?, request, &dir.join("node"))?;
         if dir != self.path {
             fs::copy(self.path.join("ca.pem"), dir.join("ca.pem"))
-                .context("copy the authority's certificate")?;
+                .context("copy the certificate of the certificate authority")?;
         }
         Ok(())
     }
@@ -126,7 +126,7 @@ impl SecurityFolder {
         self.write_certificate(dir, name, hosts, now_ms)?;
         let NewSecrets { admin, client, acl_key } = secrets;
         let accounts = format!(
-            "# A group imports these accounts when it is created. Afterwards this file and its setting can be removed.\n\
+            "# A broker group imports these accounts when it is created. Afterwards this file and its setting can be removed.\n\
              accounts:\n\
              - accessKey: admin\n  secretKey: '{}'\n  admin: true\n\
              - accessKey: client\n  secretKey: '{}'\n  defaultTopicPerm: PUB|SUB\n  defaultGroupPerm: SUB\n",

@@ -60,7 +60,7 @@ impl ArchiveBucket {
     fn request<'a>(&'a self, verb: &'a str, key: &'a str) -> Result<Request<'a>, BucketError> {
         let path = ObjectPath::parse(format!("{}/{key}", self.prefix)).map_err(|_| {
             BucketError::Refused(format!(
-                "{key:?} is no name of a file: an archive needs a plain broker name"
+                "{key:?} is not a valid file name: an archive needs a plain broker name"
             ))
         })?;
         Ok(Request { bucket: self, verb, key, path })

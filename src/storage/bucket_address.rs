@@ -50,7 +50,7 @@ impl BucketAddress {
         );
         let wants_host = variable(STYLE_VARIABLE).map(|value| {
             parse_switch(&value)
-                .with_context(|| format!("{STYLE_VARIABLE} is no switch: expected true or false"))
+                .with_context(|| format!("{STYLE_VARIABLE} has an invalid value: expected true or false"))
         });
         let wants_host = wants_host.transpose()?;
         let url = endpoint.as_ref().map(|url| url_of_bucket(url, bucket, vendor.as_ref(), wants_host));

@@ -87,8 +87,8 @@ fn check_bucket_settings(
     variable: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<BucketAddress> {
     let login = LOGINS.iter().find(|names| names.iter().any(|name| variable(name).is_some())).context(
-        "there is no login for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, \
-         also if the service is not Amazon's",
+        "there is no login for the bucket: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, even if the \
+         service is not Amazon's",
     )?;
     let is_missing = |name: &&&str| variable(name).is_none_or(|value| value.trim().is_empty());
     if let Some(missing) = login.iter().find(is_missing) {

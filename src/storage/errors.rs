@@ -91,7 +91,10 @@ pub(super) fn of_file_system(error: &io::Error) -> Diagnosis {
         }
         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => (
             Refused,
-            format!("{error}: give the directory to the node's user, and to systemd's ReadWritePaths"),
+            format!(
+                "{error}: make the node's user the owner of the directory, and add the directory to \
+                 systemd's ReadWritePaths"
+            ),
         ),
         _ => (Unreachable, format!("{error}: check the mount and its free space")),
     }
@@ -151,7 +154,13 @@ pub(super) fn has_ignored_range(error: &object_store::Error) -> bool {
 fn of_silence(error: &object_store::Error) -> Diagnosis {
     let cause: String = one_line(root_cause(error).to_string()).chars().take(CAUSE_CHARS_MAX).collect();
     if cause.contains("invalid peer certificate") {
-        (Refused, format!("{cause}: check the URL or AWS_ENDPOINT, or name its authority in SSL_CERT_FILE"))
+        (
+            Refused,
+            format!(
+                "{cause}: check the URL or AWS_ENDPOINT, or name the store's certificate authority in \
+             SSL_CERT_FILE"
+            ),
+        )
     } else if cause.contains("InvalidContentType") {
         (
             Refused,

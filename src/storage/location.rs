@@ -41,7 +41,7 @@ impl Location {
     pub(crate) fn open(name: &str, may_create: bool) -> anyhow::Result<Self> {
         let shown = quoted(&Place::without_login(name));
         let place = Place::parse(name)
-            .map_err(|expected| anyhow!("{shown} is no place for a backup: name {expected}"))?;
+            .map_err(|expected| anyhow!("{shown} is not a valid location for a backup: name {expected}"))?;
         let (files, root, prefix) = match place {
             Place::Bucket { bucket, prefix } => {
                 (open_bucket(&bucket, RETRIES_MAX, BodyHash::Always)?, None, prefix)
@@ -67,7 +67,7 @@ impl Location {
 
     /// Returns the folder of a broker group.
     pub(crate) fn of_broker(&self, broker_name: &str) -> anyhow::Result<Self> {
-        ensure!(is_plain_name(broker_name), "{} is no broker name", quoted(broker_name));
+        ensure!(is_plain_name(broker_name), "{} is not a valid broker name", quoted(broker_name));
         Ok(self.folder(broker_name))
     }
 

@@ -111,7 +111,7 @@ pub(crate) async fn run(args: &SuperviseArgs, broker: &BrokerArgs) -> anyhow::Re
                 }
                 // A signal to the broker alone is the way to start a new release.
                 if exit.status.success() {
-                    tracing::info!("the broker has stopped on a signal of its own");
+                    tracing::info!("the broker has stopped, because a signal was sent directly to it");
                 } else {
                     tracing::warn!(
                         event = "broker-restarted",

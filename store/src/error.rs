@@ -36,7 +36,7 @@ pub enum StoreError {
     #[error("divergence: {0}")]
     Divergence(String),
     /// A setting differs from the one that the directory was created with.
-    #[error("{} was made with {what} = {found}, and is opened with {wanted}", path.display())]
+    #[error("{} was created with {what} = {found}, but is now opened with {wanted}", path.display())]
     Contradiction {
         /// The file that records the setting.
         path: PathBuf,

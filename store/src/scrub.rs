@@ -316,7 +316,7 @@ impl ScrubStep {
             tracing::info!(
                 physical_offset = corrupt_offset,
                 until = frames.at,
-                "corrupt frames were repaired with another member's"
+                "corrupt frames were repaired with copies from another member"
             );
             self.urgent.push_front((segment, frames));
         } else {

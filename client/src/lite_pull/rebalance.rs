@@ -178,7 +178,7 @@ impl GroupMember for SharedConsumerState {
     fn handle_request(self: Arc<Self>, request: PeerRequest) {
         let answer = Command::response_to(&request.command, response::REQUEST_CODE_NOT_SUPPORTED);
         let remark = format!(
-            "the consumer of group {} polls, so it does not support this request",
+            "the consumer of the consumer group {} polls, so it does not support this request",
             self.config.consumer_group
         );
         request.reply(answer.with_remark(remark));

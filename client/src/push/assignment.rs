@@ -49,7 +49,7 @@ impl PushConsumerInner {
         match self.client.allocate_queues(params, topic).await {
             Ok(Some(assigned)) => self.assign_queues(topic, assigned).await,
             Ok(None) => {
-                tracing::debug!(group = self.group(), topic, "the broker does not know this member yet");
+                tracing::debug!(group = self.group(), topic, "the broker does not know this consumer yet");
                 self.client.instance().bump_heartbeat_version();
                 false
             }

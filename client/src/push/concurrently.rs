@@ -74,7 +74,7 @@ impl PushConsumerInner {
             tracing::info!(
                 group = self.group(),
                 queue = ?queue.queue,
-                "messages were consumed after their queue was dropped, so another member gets them again"
+                "messages were consumed after their queue was dropped, so another consumer gets them again"
             );
         }
         left.into()

@@ -113,7 +113,9 @@ impl PushConsumerConfig {
     pub(crate) fn validate(&self) -> Result<(), ClientError> {
         validate_group(&self.consumer_group).map_err(|error| ClientError::Invalid(error.to_string()))?;
         if self.consumer_group == "DEFAULT_CONSUMER" {
-            return Err(ClientError::Invalid("DEFAULT_CONSUMER cannot be a group".to_owned()));
+            return Err(ClientError::Invalid(
+                "DEFAULT_CONSUMER cannot be the name of a consumer group".to_owned(),
+            ));
         }
         let ranges = [
             ("consume_thread_max", self.consume_thread_max, CONSUME_THREADS_MAX),

@@ -795,7 +795,14 @@ async fn client_joins_a_group_once_and_consumer_starts_once() {
     assert!(consumer.start().await.unwrap_err().to_string().contains("started before"));
     let second = PushConsumer::new(group.client.clone(), config()).unwrap();
     second.register_message_listener(listener.clone()).unwrap();
-    assert!(second.start().await.unwrap_err().to_string().contains("has a consumer of group g already"));
+    assert!(
+        second
+            .start()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("has a consumer of the consumer group g already")
+    );
     drop(consumer);
     let third = group.start_consumer(config(), listener).await;
     drop(second);

@@ -190,7 +190,11 @@ fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
     let mut record: serde_json::Value = site.folder.read("migration.json").parse().unwrap();
     *record.pointer_mut("/group_ids/broker-b").unwrap() = "00ff".into();
     std::fs::write(site.folder.path("other.json"), record.to_string()).unwrap();
-    site.expect("migrate undo --yes --record other.json", 1, "is about another broker-b");
+    site.expect(
+        "migrate undo --yes --record other.json",
+        1,
+        "for another broker group with the name broker-b",
+    );
     let status: serde_json::Value = site.expect("migrate status --json", 0, "").parse().unwrap();
     assert!(
         status["is_done"] == false && status["from"]["broker-a"]["backlog"].as_u64() > Some(0),

@@ -67,7 +67,7 @@ fn log_names_dead_leader_and_lost_majority() {
     group.kill_node(follower).unwrap();
     let lost = format!("do not answer: node {}, node {}", dead.min(follower), dead.max(follower));
     let log = wait_for_log(&mut group, survivor, &lost);
-    assert!(log.contains("the group has lost its majority"), "{log}");
+    assert!(log.contains("the broker group has lost its majority"), "{log}");
     // The name server may have answered late at the start of the group, so only the lines after the election count.
     let (_, as_leader) = log.rsplit_once("role=Leader").unwrap();
     let is_called_back = |line: &str| line.contains("answers again") && line.contains(&dead_name_server);

@@ -44,7 +44,7 @@ fn last_member_forces_new_group_and_others_rejoin() {
     group.start_node(1).unwrap();
     for node in [2, 3] {
         let output = group.wait_for_exit(node, TIMEOUT).unwrap();
-        assert!(output.contains("has gone on as a new group"), "{output}");
+        assert!(output.contains("has continued as a new broker group"), "{output}");
     }
     assert_eq!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);
     assert_refused(&group, 2, "--force-new-quorum", "has gone on already");
@@ -53,7 +53,10 @@ fn last_member_forces_new_group_and_others_rejoin() {
     group.kill_node(1).unwrap();
     for node in [2, 3] {
         let exit = group.run_until_exit(node, &[], TIMEOUT).unwrap();
-        assert!(exit.code != Some(0) && exit.output.contains("has gone on as a new group"), "{exit:?}");
+        assert!(
+            exit.code != Some(0) && exit.output.contains("has continued as a new broker group"),
+            "{exit:?}"
+        );
     }
     group.start_node(1).unwrap();
     group.wait_ready(TIMEOUT).unwrap();
@@ -92,6 +95,6 @@ fn member_of_the_last_release_stops_when_it_meets_a_recovered_group() {
     group.wait_ready(TIMEOUT).unwrap();
     group.finish_upgrade(1).unwrap();
     let exit = group.run_until_exit(2, &[], TIMEOUT).unwrap();
-    assert!(exit.output.contains("has gone on as a new group"), "{exit:?}");
+    assert!(exit.output.contains("has continued as a new broker group"), "{exit:?}");
     assert_eq!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);
 }

@@ -632,7 +632,9 @@ fn topic_is_resized_and_spread_inside_the_cluster() {
     // A consumer group that has begun the topic on one broker group is waited for on all of them.
     cluster.succeed(1, "offset reset billing Orders --to first --broker broker-a --yes");
     assert!(
-        cluster.succeed(1, "topic resize Orders --queues 3 --yes --detach").contains("can change places")
+        cluster
+            .succeed(1, "topic resize Orders --queues 3 --yes --detach")
+            .contains("can arrive out of order")
     );
     wait_until("the last step", || {
         cluster.succeed(1, "cluster layout").contains("billing to catch up on broker-b")

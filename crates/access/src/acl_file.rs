@@ -88,7 +88,7 @@ fn parse_tree(text: &str) -> Result<Rc<Node>, Problem> {
     }
     // The parser takes this character for the end of the file, and would drop the rest.
     if let Some(at) = text.find('\0') {
-        return Err((text[..=at].lines().count(), "this is not text: save the file as UTF-8".to_owned()));
+        return Err((text[..=at].lines().count(), "the file is not text: save the file as UTF-8".to_owned()));
     }
     let mut parser =
         TreeParser { events: Parser::new_from_str(text), anchors: BTreeMap::new(), aliased_size: 0 };
@@ -125,9 +125,11 @@ impl TreeParser<'_> {
                 let node = self.anchors.get(&anchor).cloned();
                 self.aliased_size += node.as_ref().map_or(0, |node| node.size);
                 let node = node.filter(|_| self.aliased_size <= ALIASED_SIZE_MAX);
-                return node
-                    .map(Some)
-                    .ok_or((line, "this alias repeats itself or too much: write the values out".to_owned()));
+                return node.map(Some).ok_or((
+                    line,
+                    "this alias refers to itself, or expands to too many values: write the values out"
+                        .to_owned(),
+                ));
             }
             _ => return Ok(None),
         };
@@ -215,7 +217,7 @@ impl Reader {
                 }
                 "accounts" => value.items().into_iter().for_each(|account| self.read_account(account)),
                 "dataVersion" => {
-                    self.report(line, Ok("ignored: the group counts its own versions".to_owned()))
+                    self.report(line, Ok("ignored: the broker group counts its own versions".to_owned()))
                 }
                 _ => self.report(line, Err(format!("unknown key: expected {expected}"))),
             }

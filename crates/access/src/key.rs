@@ -109,7 +109,7 @@ impl AclKey {
                 tracing::error!(
                     event = "acl-key-differs",
                     user,
-                    "a user cannot log in here, as another key has encrypted its secret"
+                    "a user cannot log in here, because its secret was encrypted with another acl_key_file"
                 );
             }
             String::from_utf8(opened.ok()?.to_vec()).ok()

@@ -59,7 +59,10 @@ pub async fn try_writes(bucket: &dyn Bucket, broker_name: &str, name: &str) -> R
     let read = bucket.read(&key, 1..PROBE_CONTENT.len() as u64).await;
     bucket.delete(&key).await?;
     (read? == PROBE_CONTENT[1..]).then_some(()).ok_or_else(|| {
-        BucketError::Refused(format!("{} returns other bytes than it got: check the store", bucket.name()))
+        BucketError::Refused(format!(
+            "{} returns different bytes from those that were written: check the store",
+            bucket.name()
+        ))
     })
 }
 

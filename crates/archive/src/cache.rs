@@ -34,13 +34,14 @@ const ENTRY_BYTES: usize = 512;
 /// The cache remembers this many runs. A search needs about one for each doubling of the number of objects.
 const RUNS_MAX: usize = 4096;
 
-pub(crate) const NO_BUCKET: &str =
-    "the group has an archive, and this node was started without one: give every member the same --archive";
+pub(crate) const NO_BUCKET: &str = "the broker group has an archive, and this node was started without one: \
+    give every member the same --archive";
 
 fn describe_damage(bucket: &dyn Bucket, key: &str, last_ms: i64, how: &str) -> String {
     let after = DateTime::from_timestamp_millis(last_ms + 1).unwrap_or_default();
     format!(
-        "the archived object {}/{key} is {how}: put an intact copy there, or reset its consumers to {}",
+        "the archived object {}/{key} is {how}: put an intact copy there, or skip its messages by resetting \
+         the consumer offsets to {}",
         bucket.name(),
         after.to_rfc3339_opts(SecondsFormat::Millis, true)
     )
@@ -248,7 +249,7 @@ impl Cache {
         }
         let bucket = self.bucket.clone().ok_or_else(|| ReadError::Unavailable(NO_BUCKET.to_owned()))?;
         if state.loads.len() >= if state.outage.is_some() { LOADS_AHEAD_MAX } else { LOADS_MAX } {
-            return Err(ReadError::Unavailable("too many reads wait for it".to_owned()));
+            return Err(ReadError::Unavailable("too many reads are waiting for the archive".to_owned()));
         }
         let (running, load) = watch::channel(());
         state.loads.insert(name.key(), load.clone());

@@ -94,14 +94,15 @@ impl Folder<'_> {
         let outcome = match owner {
             Ok(owner) if owner.get(..ORIGIN_DIGITS) == self.group.as_bytes().get(..ORIGIN_DIGITS) => Ok(()),
             Ok(owner) => Err(BucketError::Refused(format!(
-                "{place} is the archive of another group, {}: give --archive another path. If that group \
-                 is lost, restore it from a backup; the folder has the only copy of its old messages",
+                "{place} is the archive of another broker group, {}: set --archive to another path. If that \
+                 broker group is lost, restore it from a backup. Keep the folder, because it has the only \
+                 copy of its old messages",
                 owner.trim_ascii().escape_ascii()
             ))),
             Err(BucketError::Missing(_)) if needs_owner => Err(BucketError::Refused(format!(
-                "{place} is not this group's archive, as it lacks the file `owner`: give every member the \
-                 same --archive, and let them share it. If that file or the whole archive is lost, run \
-                 `raftmq archive take-over`"
+                "{place} is not this broker group's archive, as it lacks the file `owner`: give every \
+                 member the same --archive, and make sure that all members reach the same files there. If \
+                 that file or the whole archive is lost, run `raftmq archive take-over`"
             ))),
             Err(BucketError::Missing(_)) if may_claim => {
                 let content = stream::iter([Bytes::from(format!("{}\n", self.group))]).boxed();

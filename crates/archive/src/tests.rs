@@ -335,7 +335,10 @@ async fn group_goes_on_after_the_loss_of_its_bucket() {
         fixture.archive(offset..offset + 1, 0).await;
     }
     folder.find_garbage().await.unwrap();
-    assert!(member.cache_status().damages[0].ends_with("reset its consumers to 1970-01-01T00:00:03.000Z"));
+    assert!(
+        member.cache_status().damages[0]
+            .ends_with("resetting the consumer offsets to 1970-01-01T00:00:03.000Z")
+    );
     let first = record(300 * SEGMENT, 300, 0);
     assert_eq!(message_from(&member, 300).await, Ok(Some(first.clone())));
     assert!(member.cache_status().reads < 60);

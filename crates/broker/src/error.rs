@@ -54,8 +54,8 @@ pub enum LimitReached {
     /// No more topics fit into the broker's registration request to the name servers. The field is the number of bytes that the
     /// existing topics take up in it.
     #[error(
-        "the topics take {0} bytes of a registration with the name servers, which cannot hold more: \
-         delete unused topics"
+        "the topics take {0} bytes in the registration with the name servers, and a registration cannot be \
+         larger: delete unused topics"
     )]
     RegistrationBytes(usize),
     #[error(
@@ -67,7 +67,8 @@ pub enum LimitReached {
     #[error("there are {0} consumer offsets, as many as maxConsumerOffsetCount allows")]
     Offsets(usize),
     #[error(
-        "there are {0} offsets in lite topics, as many as allowed: delete groups, or let children expire"
+        "there are {0} offsets in lite topics, as many as allowed: delete consumer groups, or let lite \
+         topics expire"
     )]
     ChildOffsets(usize),
     /// Too many consumer offsets are waiting to be proposed to the log.
@@ -83,27 +84,27 @@ pub enum LimitReached {
     /// Too many consumer groups have connected members.
     #[error("there are {0} consumer groups, as many as allowed")]
     ConsumerGroups(usize),
-    #[error("the group has {0} clients, as many as allowed")]
+    #[error("the consumer group or producer group has {0} clients, as many as allowed")]
     ClientsPerGroup(usize),
     /// Too many memberships of clients in producer and consumer groups, over all connections.
-    #[error("there are {0} memberships in groups, as many as allowed")]
+    #[error("there are {0} memberships in consumer groups and producer groups, as many as allowed")]
     Memberships(usize),
     /// The clients of one connection have joined too many groups.
-    #[error("this connection has {0} memberships in groups, as many as allowed")]
+    #[error("this connection has {0} memberships in consumer groups and producer groups, as many as allowed")]
     MembershipsPerConnection(usize),
     /// Too many half messages are waiting for a commit or rollback.
     #[error("{0} transactions are pending, as many as allowed")]
     PendingHalfMessages(usize),
     #[error(
-        "{0} take {1} % of the usable disk space, as much as allowed: wait until some have ended, end \
-         some with `raftmq delay` or `raftmq transaction`, or enlarge the disks"
+        "{0} take {1} % of the usable disk space, as much as allowed: wait until some of them are delivered \
+         or decided, end some with `raftmq delay` or `raftmq transaction`, or enlarge the disks"
     )]
     WaitingBytes(&'static str, u8),
     /// Too many commits and rollbacks of transactions are waiting to be written to the log.
     #[error("{0} commits and rollbacks of transactions are pending, as many as allowed")]
     PendingEnds(usize),
     /// The subscriptions of all consumer groups together take too much memory.
-    #[error("the subscriptions of all groups have {0} bytes, as many as allowed")]
+    #[error("the subscriptions of all consumer groups have {0} bytes, as many as allowed")]
     SubscriptionBytes(usize),
     #[error("{0} pops wait for messages, as many as allowed")]
     WaitingReceives(usize),
@@ -111,7 +112,10 @@ pub enum LimitReached {
     InFlightMessages(usize),
     #[error("{0} recalled messages wait for their time, as many as allowed")]
     Recalls(usize),
-    #[error("there are {0} request modes, as many as maxSubscriptionGroupCount allows: delete unused groups")]
+    #[error(
+        "there are {0} request modes, as many as maxSubscriptionGroupCount allows: delete unused consumer \
+         groups"
+    )]
     RequestModes(usize),
     /// The log accepts no more proposals at the moment.
     #[error("{0}")]
@@ -138,16 +142,25 @@ fn type_remedy(own: &str, sent: &str) -> &'static str {
 pub enum ChildError {
     #[error("{LITE_NAME_RULE}")]
     IllegalName,
-    #[error("the group {0} consumes no lite topics: set its attribute lite.bind.topic to their parent")]
+    #[error(
+        "the consumer group {0} consumes no lite topics: set its attribute lite.bind.topic to their parent"
+    )]
     Unbound(String),
-    #[error("the group {0} has the attribute lite.bind.topic: use a lite consumer, or another group")]
+    #[error(
+        "the consumer group {0} has the attribute lite.bind.topic: use a lite consumer, or another consumer \
+         group"
+    )]
     Bound(String),
-    #[error("the group {group} is bound to the topic {parent}: use that topic, or another group")]
+    #[error(
+        "the consumer group {group} is bound to the topic {parent}: use that topic, or another consumer \
+         group"
+    )]
     OtherParent { group: String, parent: String },
     #[error("the topic {0} has no lite topics: set its attribute message.type to LITE")]
     NoParent(String),
     #[error(
-        "the group {0} has the attribute lite.sub.wildcard, so it gets all lite topics without subscribing"
+        "the consumer group {0} has the attribute lite.sub.wildcard, so it gets all lite topics without \
+         subscribing"
     )]
     Wildcard(String),
     #[error(
@@ -161,7 +174,8 @@ pub enum ChildError {
     )]
     NameBytes(usize),
     #[error(
-        "a client may subscribe to {0} lite topics: unsubscribe, or raise the group's lite.sub.client.quota"
+        "a client may subscribe to {0} lite topics: unsubscribe, or raise the consumer group's \
+         lite.sub.client.quota"
     )]
     ClientQuota(usize),
     #[error("max_lite_subscriptions allows {0} subscriptions of all clients: unsubscribe, or raise it")]
@@ -206,7 +220,7 @@ pub enum Error {
     #[error("topic[{0}] not exist, apply first please!")]
     NoTopic(String),
     /// The topic was deleted after the send was accepted. The message was not stored.
-    #[error("the topic was deleted while the message was on its way")]
+    #[error("the topic was deleted while the message was being sent")]
     TopicDeleted,
     #[error("subscription group [{0}] does not exist")]
     NoGroup(String),
@@ -321,8 +335,8 @@ pub enum Error {
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(
-        "the group name has {0} bytes, at most {CONSUMER_GROUP_LEN_MAX}: clients of 4.x cannot read messages \
-         of a longer retry topic"
+        "the name of the consumer group has {0} bytes, at most {CONSUMER_GROUP_LEN_MAX}: clients of 4.x \
+         cannot read messages of a longer retry topic"
     )]
     GroupNameTooLong(usize),
     #[error("a topic has at most {max} queues, not {queues}")]

@@ -78,7 +78,7 @@ pub fn start(
     views: Views,
     process: Arc<ProcessContext>,
 ) -> anyhow::Result<BrokerServer> {
-    anyhow::ensure!(config.node_id > 0, "node id 0 stands for the leader: choose an id from 1 on");
+    anyhow::ensure!(config.node_id > 0, "node id 0 stands for the leader: choose an id of 1 or more");
     let listen = |address| process.world.network.listen(address);
     let listener =
         listen(config.listen).with_context(|| format!("listen for clients on {}", config.listen))?;

@@ -95,7 +95,7 @@ impl Cluster {
         self.tell(broker, request)
             .await
             .map(drop)
-            .with_context(|| format!("create the group {}", group.group_name))
+            .with_context(|| format!("create the consumer group {}", group.group_name))
     }
 
     /// Returns the groups of applications that subscribe to a topic or have offsets in it.

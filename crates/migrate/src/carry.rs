@@ -76,7 +76,8 @@ impl Migration<'_> {
         let dir = self.ledger_dir()?.unwrap_or_default();
         let lock =
             self.world.disk.lock(&dir.join("lock")).with_context(|| format!("lock {}", dir.display()))?;
-        let _lock = lock.context("another command is carrying these messages over: wait for its end")?;
+        let _lock =
+            lock.context("another command is carrying these messages over: wait until it has finished")?;
         self.read_ledger()?;
         let mut deadline = None;
         loop {
@@ -133,7 +134,8 @@ impl Migration<'_> {
         stored: &mut Vec<Fingerprint>,
         refusals: &mut Refusals,
     ) -> anyhow::Result<()> {
-        let new = self.record.to.first().cloned().context("the record names no new broker")?;
+        let new =
+            self.record.to.first().cloned().context("the record of the migration names no new broker")?;
         let is_delayed = batch.iter().any(|message| message.due_ms.is_some());
         let waits_on_raftmq = is_delayed && self.cluster.profile(&queue.broker_name).await?.is_raftmq();
         for near in batch.chunk_by(|one, next| one.offset / PULL_MESSAGES == next.offset / PULL_MESSAGES) {

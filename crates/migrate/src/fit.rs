@@ -23,8 +23,8 @@ const RELIED_ON: [(&str, &str, &str); 9] = [
     ("rejectTransactionMessage", "false", "transactional sends will fail"),
     ("enablePropertyFilter", "true", "SQL filters will be refused"),
     ("priorityOrderAsc", "false", "0 will be the lowest priority instead of the highest"),
-    ("defaultMessageRequestMode", "POP", "groups without a request mode will pull"),
-    ("defaultMessageRequestMode", "PULL", "groups without a request mode will pop"),
+    ("defaultMessageRequestMode", "POP", "consumer groups without a request mode will pull"),
+    ("defaultMessageRequestMode", "PULL", "consumer groups without a request mode will pop"),
     ("enableLmq", "true", "light queues will get no messages"),
     ("enableMultiDispatch", "true", "a message will reach only one queue"),
 ];
@@ -77,7 +77,7 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     }
     const TYPE_CHECK: &str = "enableTopicMessageTypeCheck";
     if new.is_on(TYPE_CHECK) && !old.is_on(TYPE_CHECK) {
-        differ(TYPE_CHECK, "messages of another type than their topic's will be refused");
+        differ(TYPE_CHECK, "messages whose type differs from their topic's type will be refused");
     }
     const LIMITS: &str = "rocketmqLimits";
     if new.is_on(LIMITS) && old.is_raftmq() && !old.is_on(LIMITS) {
@@ -149,7 +149,10 @@ impl Migration<'_> {
             if self.cluster.request_modes(broker).await?.is_none()
                 && self.missing_modes(broker, &topics).await?.iter().any(|mode| mode.mode == "POP")
             {
-                findings.differ("pop", format!("{broker} cannot serve the groups that pop; let them pull"));
+                findings.differ(
+                    "pop",
+                    format!("{broker} cannot serve the consumer groups that pop; let them pull"),
+                );
             }
         }
         Ok(())
@@ -222,8 +225,8 @@ impl Migration<'_> {
         let mapped: StaticTopics = self.cluster.ask(old, command(request::GET_ALL_TOPIC_CONFIG, [])).await?;
         for name in topics.iter().filter(|name| mapped.topic_queue_mapping_detail_map.contains_key(*name)) {
             findings.refuse(format!(
-                "the static topic {name} cannot be moved; name the others with --topic, and delete it \
-                 before `finish`"
+                "the static topic {name} cannot be moved; name the other topics with --topic, and delete \
+                 the static topic before `finish`"
             ));
         }
         let is_reserved =
@@ -241,8 +244,9 @@ impl Migration<'_> {
         for (group, table) in groups.forbidden_table {
             let names = listed(topics.iter().filter(|name| table.get(*name).is_some_and(|bits| *bits != 0)));
             if !names.is_empty() {
-                let text =
-                    format!("{old} forbids {group} to read {names}, which is not copied; lift the ban");
+                let text = format!(
+                    "{old} forbids {group} to read {names}, and this ban is not copied; lift the ban"
+                );
                 findings.differ("forbiddenTable", text);
             }
         }
@@ -298,11 +302,12 @@ impl Migration<'_> {
             }
             topic_count += 1;
             if let Err(error) = validate_topic(name) {
-                findings.refuse(format!("{broker} refuses {name}: {error}; name the others with --topic"));
+                findings
+                    .refuse(format!("{broker} refuses {name}: {error}; name the other topics with --topic"));
             } else if new.is_raftmq() && queues > QUEUES_MAX {
                 findings.refuse(format!(
                     "{name} needs {queues} queues, and {broker} allows {QUEUES_MAX}; create it there with \
-                     fewer, and the permission 4"
+                     fewer queues and the permission 4"
                 ));
             }
             check_attributes(new, &format!("the topic {name}"), &wanted.attributes, findings);
@@ -311,11 +316,11 @@ impl Migration<'_> {
         for (name, group) in groups.iter().filter(|(name, _)| !self.record.ignored_groups.contains(*name)) {
             if let Some(reason) = new.group_refusal(group) {
                 findings.refuse(format!(
-                    "{broker} refuses the group {name}: {reason}; change it, or leave it out with \
+                    "{broker} refuses the consumer group {name}: {reason}; change it, or leave it out with \
                      --ignore-group"
                 ));
             }
-            check_attributes(new, &format!("the group {name}"), &group.attributes, findings);
+            check_attributes(new, &format!("the consumer group {name}"), &group.attributes, findings);
         }
         // Each group gets a retry topic.
         let needs = [

@@ -55,7 +55,8 @@ use crate::migration::listed;
 pub use crate::migration::{Migration, Options};
 use crate::status::Account;
 
-const NOT_DONE: &str = "the migration is not done yet; --force gives up what is listed";
+const NOT_DONE: &str =
+    "the migration is not done yet; --force finishes it anyway, and gives up everything that is listed";
 /// The old brokers are counted again if the operator takes longer than this to confirm.
 const ACCOUNT_AGE_MAX: Duration = Duration::from_secs(1);
 
@@ -159,7 +160,10 @@ impl Migration<'_> {
     ) -> anyhow::Result<()> {
         self.ensure_is_running()?;
         let carries = self.options.carries;
-        ensure!(!(carries && self.record.is_undone), "an undo carries nothing over: leave out --carry");
+        ensure!(
+            !(carries && self.record.is_undone),
+            "a migration that is undone carries no messages over: leave out --carry"
+        );
         let mut account = match self.check_finish(is_forced).await {
             // Orderly consumers have to be released even if an old broker is lost.
             Err(error) if is_forced && !carries && error.is::<NoAnswer>() => {

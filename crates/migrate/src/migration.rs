@@ -114,7 +114,8 @@ impl<'a> Migration<'a> {
             let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, self.group_id(broker)).await else { continue };
             anyhow::ensure!(
                 found.as_ref() == Some(id) || self.options.waived.contains("group-id"),
-                "{} is about another {broker}: name its cluster, or add --waive group-id after a restore",
+                "{} was written for another broker group with the name {broker}: connect to the cluster of \
+                 that broker group, or add --waive group-id after a restore",
                 self.options.record.display()
             );
         }

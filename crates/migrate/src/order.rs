@@ -69,7 +69,7 @@ impl Migration<'_> {
         while !contested.is_empty() {
             self.report(
                 &mut reported_at,
-                "waiting for orderly consumers to let go of the queues to move to",
+                "waiting for orderly consumers to unlock the queues on the brokers that they move to",
                 &contested,
             )?;
             for (name, groups) in contested.clone() {
@@ -123,7 +123,7 @@ impl Migration<'_> {
             }
             self.report(
                 &mut reported_at,
-                "waiting for producers to move, and for groups to read the old queues",
+                "waiting for producers to move, and for consumer groups to read the old queues",
                 &waiting,
             )?;
             let mut has_released = false;
@@ -277,6 +277,9 @@ impl Migration<'_> {
             .iter()
             .flat_map(|(name, groups)| groups.iter().map(move |group| format!("{group} in {name}")))
             .collect();
-        self.say(format!("{activity}: {}; --ignore-group names a group that is out of use", listed(&pairs)))
+        self.say(format!(
+            "{activity}: {}; --ignore-group names a consumer group that is out of use",
+            listed(&pairs)
+        ))
     }
 }

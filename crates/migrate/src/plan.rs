@@ -42,7 +42,8 @@ impl Migration<'_> {
         let clusters: BTreeSet<_> = others.clone().map(|(_, cluster)| cluster).collect();
         ensure!(
             !clusters.is_empty(),
-            "{new} is the only broker at the name servers: start the new group with their addresses in --namesrv"
+            "{new} is the only broker at the name servers: start the new broker group with their addresses \
+             in --namesrv"
         );
         ensure!(
             !old.is_empty() || clusters.len() == 1,
@@ -65,10 +66,10 @@ impl Migration<'_> {
         match &groups[..] {
             [group] => Ok(group.clone()),
             [] => bail!(
-                "no RaftMQ group to move to is registered: start one with these name servers in --namesrv \
-                 and a --broker-name that no old broker has, or name a broker with --to"
+                "no RaftMQ broker group to move to is registered: start one with these name servers in \
+                 --namesrv and a --broker-name that no old broker has, or name a broker with --to"
             ),
-            _ => bail!("{} are RaftMQ groups: choose the new one with --to", listed(&groups)),
+            _ => bail!("{} are RaftMQ broker groups: choose the new one with --to", listed(&groups)),
         }
     }
 
@@ -76,7 +77,7 @@ impl Migration<'_> {
     pub(crate) async fn add_topics(&mut self) -> anyhow::Result<()> {
         let mut topics = self.application_topics();
         if let Some(unknown) = self.options.topics.difference(&topics).next() {
-            bail!("{unknown} is no topic of an application on {}", listed(&self.record.from));
+            bail!("{unknown} is not an application's topic on {}", listed(&self.record.from));
         }
         topics.retain(|name| {
             !self.record.topics.contains_key(name)
@@ -175,14 +176,17 @@ impl Migration<'_> {
         self.say(format!("wait {seconds} s for consumers to find the new queues, then make each topic writable on {to} and read-only on {from}"))?;
         self.say(match self.options.ignores_order {
             true => "orderly consumers may get newer messages before older ones",
-            false => "meanwhile set orderMessageEnable on the name servers; hold orderly consumers back until they have read the old queues",
+            false => {
+                "meanwhile, set orderMessageEnable on the name servers, and hold orderly consumers back \
+                 until they have read the old queues"
+            }
         })
     }
 
     async fn print_topic(&self, name: &str) -> anyhow::Result<()> {
         let readers = self.old_readers(name).await?;
         let readers = if readers.is_empty() {
-            "no group has offsets in it".to_owned()
+            "no consumer group has offsets in it".to_owned()
         } else {
             format!("read by {}", listed(&readers))
         };

@@ -24,7 +24,10 @@ const POPS_IN_ROCKSDB: &str = "keeps popped messages in RocksDB, where no reques
 const HIDING_SETTINGS: [(&str, &str); 5] = [
     ("popConsumerKVServiceEnable", POPS_IN_ROCKSDB),
     ("popConsumerKVServiceInit", POPS_IN_ROCKSDB),
-    (TIMERS_IN_ROCKSDB, "does not tell whether its due timers are delivered; check that they arrive on time"),
+    (
+        TIMERS_IN_ROCKSDB,
+        "does not report whether its due timers are delivered; check that they arrive on time",
+    ),
     ("enableLmq", "may have light queues, which no request lists; check that their consumers are done"),
     ("messageStorePlugIn", "may keep messages in a plug-in; check that nobody needs them"),
 ];
@@ -166,7 +169,7 @@ impl Profile {
         let mut settings: Vec<_> = HIDING_SETTINGS.into_iter().filter(|(name, _)| self.is_on(name)).collect();
         settings.dedup_by_key(|(_, effect)| *effect);
         if self.settings.is_empty() {
-            settings.push(("settings", "does not tell its settings; check it with its own tools"));
+            settings.push(("settings", "does not report its settings; check it with its own tools"));
         }
         let broker = &self.name;
         let mut spots: Vec<_> =

@@ -86,7 +86,7 @@ impl Cluster {
         let ask = async |code| {
             let fields = [("topic", &*queue.topic), ("queueId", &queue.queue_id.to_string())];
             let answer = self.tell(&queue.broker_name, command(code, fields)).await?;
-            answer.ext.get_i64("offset")?.with_context(|| format!("{} tells no offset", queue.broker_name))
+            answer.ext.get_i64("offset")?.with_context(|| format!("{} reports no offset", queue.broker_name))
         };
         let max_offset = ask(request::GET_MAX_OFFSET).await?;
         let min_offset = if max_offset > 0 { ask(request::GET_MIN_OFFSET).await?.max(0) } else { 0 };

@@ -69,7 +69,7 @@ impl Record {
         let text = disk.read(path).with_context(|| format!("read {}", path.display()))?;
         let record = text.map(|text| serde_json::from_slice(&text)).transpose();
         record.with_context(|| {
-            format!("{} is no record of a migration; --record names another file", path.display())
+            format!("{} is not the record of a migration; name another file with --record", path.display())
         })
     }
 

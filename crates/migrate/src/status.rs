@@ -88,9 +88,9 @@ impl Migration<'_> {
         }
         let idle = listed(account.idle_groups.difference(&self.record.ignored_groups));
         if !idle.is_empty() {
-            account
-                .findings
-                .note(format!("groups without members or offsets, which may read any topic: {idle}"));
+            account.findings.note(format!(
+                "consumer groups without consumers or offsets, which may read any topic: {idle}"
+            ));
         }
         for (topic, text) in &account.unread {
             if idle.is_empty() {
@@ -305,8 +305,8 @@ impl Migration<'_> {
                 continue;
             } else if self.cluster.is_broadcasting(broker, &group).await? {
                 let text = format!(
-                    "{group} broadcasts, so {broker} has no offsets for it; check that its members have read \
-                     everything"
+                    "{group} broadcasts, so {broker} has no offsets for it; check that its consumers have \
+                     read everything"
                 );
                 findings.unknown(&group, text);
                 continue;
@@ -389,8 +389,9 @@ impl Migration<'_> {
                 );
             }
             TopicKind::Application => {
-                let text =
-                    format!("no group has offsets in {name}, so its messages stay on {broker}: {stored}");
+                let text = format!(
+                    "no consumer group has offsets in {name}, so its messages stay on {broker}: {stored}"
+                );
                 account.unread.push((name.to_owned(), text));
             }
             _ => findings.note(format!("{has} messages, which stay there")),

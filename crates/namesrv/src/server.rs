@@ -100,7 +100,7 @@ pub(super) async fn run(
                 let (server, network) = (server.clone(), world.network.clone());
                 connections.spawn(async move {
                     let Some(_claim) = server.connections.try_claim(peer.ip(), 1, true) else {
-                        let remark = "too many connections, refusing a name server's one";
+                        let remark = "too many connections, so the name server refuses a new connection";
                         return tracing::warn!(event = "connection-limit", %peer, "{remark}");
                     };
                     let Ok(stream) = network.secure_accepted(stream, peer).await else { return };

@@ -330,7 +330,8 @@ impl BrokerTable {
                 event = "no-leader",
                 broker,
                 addr,
-                "a member reaches no leader of its group: clients are sent to other name servers until one registers here"
+                "a member cannot reach the leader of its broker group: clients are sent to other name \
+                 servers until a leader registers here"
             );
         }
         group.members.insert(id, RegisteredMember { is_cut_off: true, seen_ms: now_ms, ..member });

@@ -57,7 +57,8 @@ impl UserCopy {
             return Err(answer.remark.unwrap_or_default());
         }
         if !answer.body.is_empty() {
-            let directory = Directory::from_bytes(&answer.body).ok_or("the answer is of another release")?;
+            let directory =
+                Directory::from_bytes(&answer.body).ok_or("the answer comes from another release")?;
             if directory.version() == 0 {
                 return Ok(false);
             }

@@ -50,7 +50,7 @@ fn explain(error: &Error) -> String {
             "the peer says that our certificate has expired or is not valid yet: renew it, or correct the peer's clock"
         }
         Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
-            "the peer does not trust our certificate: add our CA to the peer's trusted ones"
+            "the peer does not trust our certificate: add our CA to the CAs that the peer trusts"
         }
         Error::AlertReceived(
             Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate,
@@ -61,7 +61,8 @@ fn explain(error: &Error) -> String {
             "the peer does not use TLS on this port, or has no cipher in common with us: enable TLS 1.2 or 1.3 on both sides"
         }
         Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
-            "the peer has asked for a server name that is no host name: give RocketMQ's Go client one address or host name, and not a list"
+            "the peer has asked for a server name that is not a host name: give RocketMQ's Go client one \
+             address or host name, and not a list"
         }
         Error::PeerIncompatible(reason) => {
             return format!(

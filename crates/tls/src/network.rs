@@ -127,7 +127,7 @@ impl Tls {
             Some(TLS_FIRST_BYTE) => {}
             Some(first) if self.is_enforced => {
                 let reason = if PROXY_HEADER_STARTS.iter().any(|start| start[0] == first) {
-                    "the peer does not use TLS, or is a proxy that proxy_protocol_from lacks"
+                    "the peer does not use TLS, or is a proxy that is not listed in proxy_protocol_from"
                 } else {
                     "the peer does not use TLS, which the setting tls enforces"
                 };
@@ -182,7 +182,7 @@ impl Handshakes {
         };
         tokio::select! {
             biased;
-            _ = replaced => Err(io::Error::other("newer handshakes have replaced this unfinished one")),
+            _ = replaced => Err(io::Error::other("this unfinished TLS handshake was dropped to make room for newer handshakes")),
             accepted = accepting => accepted,
         }
     }

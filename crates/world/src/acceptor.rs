@@ -83,7 +83,7 @@ impl ConnectionLimit {
     /// Counts an open connection towards the limits. If one of them is reached, it logs that and returns `None`.
     pub fn try_admit(&self, peer: SocketAddr) -> Option<ConnectionPermit> {
         let of_total = self.permits.clone().try_acquire_owned().inspect_err(|_| {
-            tracing::warn!(event = "connection-limit", %peer, limit = self.limit, "too many connections, refusing {} one", self.owner);
+            tracing::warn!(event = "connection-limit", %peer, limit = self.limit, "too many connections, refusing {} connection", self.owner);
         });
         self.admit_address(peer.ip(), of_total.ok()?)
     }
@@ -97,7 +97,7 @@ impl ConnectionLimit {
         let count = counts.entry(address).or_default();
         if *count >= self.per_address {
             drop(counts);
-            tracing::warn!(event = "connection-limit", %address, limit = self.per_address, "too many connections from one address, refusing {} one", self.owner);
+            tracing::warn!(event = "connection-limit", %address, limit = self.per_address, "too many connections from one address, refusing {} connection", self.owner);
             return None;
         }
         *count += 1;

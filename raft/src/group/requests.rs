@@ -135,8 +135,8 @@ impl Group {
             let mut members = metrics.membership_config.membership().nodes();
             members.find(|(id, _)| node_of(**id) == node).map(|(id, member)| (*id, member.addr.clone()))
         };
-        let (id, address) =
-            member.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{node} is no member")))?;
+        let (id, address) = member
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("{node} is not a member")))?;
         self.inner.transport.open_stream(id, &address).await
     }
 

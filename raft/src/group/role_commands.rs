@@ -82,7 +82,8 @@ impl Group {
             return Ok(());
         }
         Err(ProposeError::Refused(format!(
-            "{available} of the {} voters that would be left answer and have the log, and it takes more than half of them to store anything",
+            "only {available} of the {} remaining voters answer and have the log, but more than half of \
+             them are needed to store anything",
             remaining_voters.len()
         )))
     }

@@ -96,11 +96,14 @@ impl GroupInner {
             self.transport.trigger_election((*target, member), vote, self.store.committed().map(log_id));
         match tokio::time::timeout(TRIGGER_ELECTION_TIMEOUT, election).await {
             Ok(true) => {
-                tracing::info!(successor = node_of(*target), "the leader stops, another member campaigns")
+                tracing::info!(
+                    successor = node_of(*target),
+                    "the leader is stopping, so another member starts an election"
+                )
             }
             _ => tracing::warn!(
                 successor = node_of(*target),
-                "the leader stops, and no member has accepted to campaign: the next election \
+                "the leader is stopping, and no member has agreed to start an election: the next election \
                  starts when the lease expires"
             ),
         }

@@ -181,7 +181,8 @@ impl FullDiskStepDown {
         tracing::warn!(
             event = "disk-full",
             successor = node_of(*target),
-            "the disks of a majority are full and lack the last entries, so a member without these entries is to lead"
+            "the disks of a majority are full and lack the last entries, so a member without these entries \
+             will become the leader"
         );
         leases.renounce_leases();
         leases.pause_campaigns(CAMPAIGN_PAUSE);

@@ -75,7 +75,7 @@ impl RepairServer {
         let is_known = |node| self.configured_nodes.contains(&node) || self.members.get(node).is_some();
         let admit = |theirs: &crate::network::hello::Hello| match theirs.node() {
             node if is_known(node) => Ok(()),
-            node => Err(format!("node {node} is not a member of this group")),
+            node => Err(format!("node {node} is not a member of this broker group")),
         };
         self.handshake.accept_caller(stream, received, theirs, admit).await.map(drop)
     }

@@ -42,10 +42,10 @@ impl ForcedRecovery {
     /// The directory is in no group, or its log is empty or names no members.
     pub fn open(store: Arc<Store>, node: u64, world: &World) -> Result<Self, StoreError> {
         let unusable = |what: &str| {
-            StoreError::Illegal(format!("this directory cannot continue as a new group: {what}"))
+            StoreError::Illegal(format!("this directory cannot continue as a new broker group: {what}"))
         };
         let member_identity = Arc::new(MemberIdentity::open(store.clone(), node, &world.random)?);
-        let group = member_identity.group().ok_or_else(|| unusable("the directory is in no group"))?;
+        let group = member_identity.group().ok_or_else(|| unusable("the directory is in no broker group"))?;
         let last_entry = store.log().last().ok_or_else(|| unusable("the log is empty"))?;
         let members = LogMembers::find_latest(&store)?.ok_or_else(|| unusable("the log names no members"))?;
         let membership = members.membership;
@@ -188,7 +188,7 @@ impl ForcedRecovery {
     fn force_group(&self, group: GroupId, address: &str, world: &World) -> Result<GroupId, StoreError> {
         let own = self.member_identity.id();
         let membership_payload = encode_voters(group, BTreeMap::from([(own, address.to_owned())]))
-            .map_err(|e| StoreError::Illegal(format!("the new group's member: {e}")))?;
+            .map_err(|e| StoreError::Illegal(format!("the new broker group's member: {e}")))?;
         // The group id is changed first, so that a crash cannot leave this member as the sole voter under the old group id.
         self.member_identity.join_group(group, None)?;
         reset_checkpoint_if_ahead(&self.store, group)?;

@@ -76,9 +76,10 @@ const DISCOVERED_MEMBERS_MAX: usize = 32;
 
 /// The advice for a directory that has stopped for good.
 const RETIRED_REMEDY: &str = "Keep this directory, as it may have the only copy of some messages. Move it \
-    aside and start the node again, so that it can join that group. docs/operate/recovery.md shows how to \
-    read these messages, and how to go on with this directory instead. A folder groups/ in it belongs to \
-    other groups, and has to stay in its place";
+    aside and start the node again, so that the node can join that broker group. docs/operate/recovery.md \
+    shows how to read these messages, and how to go on with this directory instead. If the directory \
+    contains a folder groups/, leave that folder at its present path, because it holds the data of other \
+    broker groups";
 
 /// The reason why a directory has changed its Raft id.
 #[derive(Debug)]
@@ -227,9 +228,9 @@ impl GroupDiscovery {
             && self.leads_group_with_own_node(theirs).await;
         if has_own_node {
             return Some(format!(
-                "the name {name} belongs to the group {group}, in which node {} leads and node {} is a member. This directory belongs to \
-                 the group {own}, which was founded beside that one, and no longer serves. \
-                 {RETIRED_REMEDY}",
+                "the name {name} belongs to the broker group {group}, in which node {} leads and node {} is \
+                 a member. This directory belongs to the broker group {own}, which was bootstrapped \
+                 separately under the same name, and no longer serves. {RETIRED_REMEDY}",
                 theirs.node(),
                 self.peer_registry.node_id()
             ));
@@ -237,16 +238,17 @@ impl GroupDiscovery {
         let is_restored = group.forced_ms().is_some() && !group.is_copy();
         if is_restored && own.forced_ms().is_none() && self.peer_registry.own_claim()?.last_message_ms == 0 {
             return Some(format!(
-                "node {} has restored or recovered {name} as the group {group}. This directory belongs to \
-                 the group {own}, which was founded empty, and no longer serves. {RETIRED_REMEDY}",
+                "node {} has restored or recovered {name} as the broker group {group}. This directory \
+                 belongs to the broker group {own}, which was bootstrapped without data, and no longer \
+                 serves. {RETIRED_REMEDY}",
                 theirs.node()
             ));
         }
         if warned.insert(group) {
             tracing::error!(
                 event = "two-groups",
-                "two groups have the name {name}: {own}, and {group} with node {} at {}. Messages are spread over both: \
-                 stop one of the two groups for good",
+                "two broker groups have the name {name}: {own}, and {group} with node {} at {}. Messages \
+                 are spread over both broker groups: stop one of them for good",
                 theirs.node(),
                 theirs.raft
             );
@@ -308,9 +310,9 @@ impl GroupDiscovery {
         answers.iter().find_map(|theirs| {
             let group = theirs.group?;
             let event = if theirs.claim.map_or(group.is_later_than(own.group), |claim| claim.replaces(&own)) {
-                "has gone on as a new group"
+                "has continued as a new broker group"
             } else if may_yield && theirs.claim.is_some_and(|claim| own.yields_to(&claim)) {
-                "serves in a group that this restore or recovery does not replace"
+                "serves in a broker group that this restore or recovery does not replace"
             } else {
                 return None;
             };
@@ -352,7 +354,7 @@ impl GroupDiscovery {
 
     async fn change_raft_id(&self, reason: String) -> Result<RaftIdChange, StoreError> {
         tracing::warn!(
-            "this directory is no longer a member of the group, so it returns as a new one: {reason}"
+            "this directory is no longer a member of the broker group, so it returns as a new one: {reason}"
         );
         let (member_identity, random) = (self.member_identity.clone(), self.random.clone());
         self.write_on_thread(move || member_identity.change_raft_id(&random)).await?;
@@ -401,7 +403,7 @@ impl GroupDiscovery {
             let (member_identity, recorded) = (self.member_identity.clone(), founders.clone());
             self.write_on_thread(move || member_identity.join_group(group, recorded)).await?;
             self.pending_reason.lock().take();
-            tracing::info!(%group, founder = founders.is_some(), "joined the group");
+            tracing::info!(%group, founder = founders.is_some(), "joined the broker group");
             if let Some(founders) = founders {
                 self.bootstrap(&founders).await?;
             }
@@ -443,13 +445,17 @@ impl GroupDiscovery {
             found.holders.first().map(|holder| (holder.group, format!("the broker at {}", holder.client)));
         if let Some((group, source)) = foreign_group.or(registered_group) {
             return Some(format!(
-                "the name {name} belongs to a group already, {group}, according to {source}. Run `raftmq member add {node}` on one of its \
-                 members to add this node, or choose another name for a new group"
+                "the name {name} belongs to a broker group already, {group}, according to {source}. Run \
+                 `raftmq member add {node}` on one of its members to add this node, or choose another name \
+                 for a new broker group"
             ));
         }
         let failures = (!found.failures.is_empty()).then(|| found.failures.join("; "));
         failures.map(|failures| {
-            format!("no group is founded until it is certain that no other has the name {name}: {failures}")
+            format!(
+                "the broker group is not bootstrapped until it is certain that no other broker group has \
+                 the name {name}: {failures}"
+            )
         })
     }
 
@@ -457,7 +463,7 @@ impl GroupDiscovery {
     fn set_pending_reason(&self, reason: String) {
         let mut pending_reason = self.pending_reason.lock();
         if pending_reason.as_ref() != Some(&reason) {
-            tracing::info!("this member has not joined a group yet: {reason}");
+            tracing::info!("this member has not joined a broker group yet: {reason}");
             *pending_reason = Some(reason);
         }
     }
@@ -466,14 +472,15 @@ impl GroupDiscovery {
     fn create_group(&self, members: BTreeMap<NodeId, String>) -> Result<(GroupId, Vec<u8>), StoreError> {
         let group = GroupId::generate(&self.random);
         let founders = encode_voters(group, members)
-            .map_err(|e| StoreError::Illegal(format!("founding members: {e}")))?;
+            .map_err(|e| StoreError::Illegal(format!("initial members: {e}")))?;
         Ok((group, founders))
     }
 
     /// Writes the group's first entry. It is the same for every founding member, so each one writes it for itself.
     async fn bootstrap(&self, founders: &[u8]) -> Result<(), StoreError> {
-        let failed =
-            |e: &dyn std::fmt::Display| StoreError::Illegal(format!("the group was not founded: {e}"));
+        let failed = |e: &dyn std::fmt::Display| {
+            StoreError::Illegal(format!("the broker group could not be bootstrapped: {e}"))
+        };
         if self.raft.is_initialized().await.map_err(|e| failed(&e))? {
             return Ok(());
         }
@@ -553,11 +560,11 @@ impl GroupDiscovery {
                 if own != group =>
             {
                 DiscoveryStep::Wait(format!(
-                    "the nodes that answer belong to the group {group}, and this directory to {own}"
+                    "the nodes that answer belong to the broker group {group}, and this directory to {own}"
                 ))
             }
             (Some(own), DiscoveryStep::Bootstrap(_)) => {
-                DiscoveryStep::Wait(format!("no other member of the group {own} answers"))
+                DiscoveryStep::Wait(format!("no other member of the broker group {own} answers"))
             }
             (_, next) => next,
         }
@@ -633,12 +640,12 @@ fn find_membership_loss(
 fn describe_answers(answers: &BTreeMap<u64, Result<MembershipAnswer, String>>) -> String {
     let reason = answers.iter().map(|(node, answer)| match answer {
         Ok((theirs, membership_reply)) if membership_reply.reason.is_empty() => {
-            format!("node {node} belongs to the group {:?}", theirs.group)
+            format!("node {node} belongs to the broker group {:?}", theirs.group)
         }
         Ok((_, membership_reply)) => format!("node {node}: {}", membership_reply.reason),
         Err(reason) => format!("node {node}: {reason}"),
     });
-    format!("no leader of this member's group answers ({})", reason.collect::<Vec<_>>().join("; "))
+    format!("no leader of this member's broker group answers ({})", reason.collect::<Vec<_>>().join("; "))
 }
 
 /// Returns the next step of a directory without a group.
@@ -655,7 +662,10 @@ fn next_step(
     groups.retain(|group| !all.iter().any(|other| other.is_later_than(*group)));
     if groups.len() > 1 {
         let groups: Vec<_> = groups.iter().map(GroupId::to_string).collect();
-        return DiscoveryStep::Wait(format!("members of several groups answer: {}", groups.join(", ")));
+        return DiscoveryStep::Wait(format!(
+            "members of several broker groups answer: {}",
+            groups.join(", ")
+        ));
     }
     if let Some(group) = groups.first() {
         return next_step_in_group(*group, own, answers);
@@ -665,7 +675,8 @@ fn next_step(
         let reason: Vec<_> = reason.map(String::as_str).collect();
         let reason = if reason.is_empty() { String::new() } else { format!(" ({})", reason.join("; ")) };
         return DiscoveryStep::Wait(format!(
-            "no member of a group answers{reason}, and this node is not configured to found one: start all nodes of a new group with --found"
+            "no member of a broker group answers{reason}, and this node is not configured to bootstrap one: \
+             start all nodes of a new broker group with --found"
         ));
     }
     let mut members = BTreeMap::from([(own, address.to_owned())]);
@@ -683,14 +694,14 @@ fn next_step(
             Ok((_, membership_reply)) => return DiscoveryStep::Wait(membership_reply.reason.clone()),
             Err(reason) => {
                 return DiscoveryStep::Wait(format!(
-                    "every node has to answer before a group is founded: node {node}: {reason}"
+                    "every node has to answer before a broker group is bootstrapped: node {node}: {reason}"
                 ));
             }
         }
     }
     match answers.keys().next() {
         Some(first) if *first < node_of(own) => {
-            DiscoveryStep::Wait(format!("node {first} is to found the group"))
+            DiscoveryStep::Wait(format!("node {first} will bootstrap the broker group"))
         }
         _ => DiscoveryStep::Bootstrap(members),
     }
@@ -708,7 +719,7 @@ fn next_step_in_group(
     {
         return DiscoveryStep::ChangeRaftId(membership_reply.reason.clone());
     }
-    let mut reason = format!("this directory is not a member of the group {group}");
+    let mut reason = format!("this directory is not a member of the broker group {group}");
     for (theirs, membership_reply) in of_group() {
         let founders = decode_membership(&membership_reply.founding_members);
         if let Ok((_, founders)) = founders
@@ -824,7 +835,7 @@ mod tests {
         );
         assert!(
             wait_reason(next_step_of(MEMBER_B, BOOTSTRAP_MEMBERS, all(MEMBER_B)))
-                .contains("node 1 is to found")
+                .contains("node 1 will bootstrap")
         );
         assert!(
             wait_reason(next_step_of(
@@ -855,7 +866,7 @@ mod tests {
         );
         assert!(
             wait_reason(next_step_of(MEMBER_A, "", all(MEMBER_A)))
-                .starts_with("no member of a group answers, and ")
+                .starts_with("no member of a broker group answers, and ")
         );
         let reason = wait_reason(next_step_of(MEMBER_A, "", [unreachable_node(2), unreachable_node(3)]));
         assert!(reason.contains("answers (refused; refused)") && reason.contains("--found"));
@@ -919,6 +930,8 @@ mod tests {
             member_answer(MEMBER_A, GROUP, Some(MembershipStatus::Member), &[]),
             member_answer(MEMBER_B, other, None, &[]),
         ];
-        assert!(wait_reason(next_step_of(MEMBER_C, BOOTSTRAP_MEMBERS, two)).contains("several groups"));
+        assert!(
+            wait_reason(next_step_of(MEMBER_C, BOOTSTRAP_MEMBERS, two)).contains("several broker groups")
+        );
     }
 }

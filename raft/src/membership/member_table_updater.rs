@@ -120,7 +120,7 @@ impl MemberTableUpdater {
         // need a higher feature level.
         self.change_proposer.propose(change, None, Purpose::FreeingSpace).await?;
         if let MembersCommand::RaiseLevel(level) = command {
-            tracing::info!(level, "the group uses this feature level from now on");
+            tracing::info!(level, "the broker group uses this feature level from now on");
         }
         Ok(())
     }

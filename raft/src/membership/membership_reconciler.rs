@@ -165,10 +165,11 @@ pub(crate) fn not_member_reason(desired_roles: &BTreeMap<u64, DesiredRole>, node
     let cause = match desired_roles.get(&node) {
         Some(DesiredRole::UntilReplaced(replacement)) => format!("it was replaced by node {replacement}"),
         Some(DesiredRole::Removed) => "it was removed or replaced".to_owned(),
-        _ => return format!("node {node} is not among the members of this group"),
+        _ => return format!("node {node} is not among the members of this broker group"),
     };
     format!(
-        "node {node} is not among the members of this group: {cause}; run `raftmq member add {node}` on a member to add it again"
+        "node {node} is not among the members of this broker group: {cause}; run `raftmq member add {node}` \
+         on a member to add it again"
     )
 }
 
@@ -280,8 +281,9 @@ impl ReconcileInputs<'_> {
             not_member_reason(self.desired_roles, node)
         } else if let Some(alive) = present_ids.iter().find(|id| (self.silence)(**id) < MEMBER_TIMEOUT) {
             format!(
-                "node {node} has answered with another directory at {} within the last {} s, and this one is at {address}: the other one has \
-                 just stopped, or two nodes have the same id",
+                "node {node} has answered with another directory at {} within the last {} s, and this \
+                 directory is at {address}: either the other process has just stopped, or two nodes have \
+                 the same id",
                 (self.address_of)(*alive).unwrap_or_else(|| "an unknown address".to_owned()),
                 MEMBER_TIMEOUT.as_secs()
             )
@@ -491,7 +493,7 @@ impl MembershipChange {
             Self::RemoveVoter { id, stays_as_learner: true, .. } => {
                 format!("make node {} a learner", node_of(*id))
             }
-            Self::RemoveVoter { id, .. } => format!("remove node {} from the group", node_of(*id)),
+            Self::RemoveVoter { id, .. } => format!("remove node {} from the broker group", node_of(*id)),
         }
     }
 }
@@ -526,7 +528,8 @@ impl MembershipLookup for MembershipReconciler {
         if self.member_identity.group().is_none() {
             if bootstrap_members != self.bootstrap_members {
                 reply.reason = format!(
-                    "the nodes have different members for a new group: node {} has {:?}, node {} has {bootstrap_members:?}",
+                    "the nodes have different members for a new broker group: node {} has {:?}, node {} has \
+                     {bootstrap_members:?}",
                     self.peer_registry.node_id(),
                     self.bootstrap_members,
                     theirs.node()
@@ -557,7 +560,8 @@ impl MembershipLookup for MembershipReconciler {
             reply.reason = match leader {
                 Some(leader) => format!("node {leader} leads"),
                 None => {
-                    "the group has no leader that could add members: it waits for a majority of its members"
+                    "the broker group has no leader that could add members: it waits for a majority of its \
+                     members"
                         .into()
                 }
             };

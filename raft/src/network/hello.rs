@@ -84,7 +84,8 @@ impl Hello {
             && !ours.is_related(theirs)
         {
             return Some(format!(
-                "node {} belongs to the group {theirs}, and this node {} to {ours}: two groups have the same name",
+                "node {} belongs to the broker group {theirs}, and this node {} to {ours}: two broker \
+                 groups have the same name",
                 other.node(),
                 self.node(),
             ));
@@ -105,7 +106,7 @@ impl Hello {
             let (left_out, continued) =
                 if theirs.is_later_than(ours) { (self, other) } else { (other, self) };
             format!(
-                "node {} has gone on as a new group, without the directory of node {}",
+                "node {} has continued as a new broker group, without the directory of node {}",
                 continued.node(),
                 left_out.node()
             )
@@ -474,8 +475,8 @@ impl PeerRegistry {
         is_older_copy(theirs.boot, seen).then(|| {
             let which = if theirs.boot.0 == seen.0 { "another" } else { "its" };
             format!(
-                "the directory of node {} at {} is an older copy: this is its start {}, and the group has \
-                 seen {which} start {} at {address}",
+                "the directory of node {} at {} is an older copy: this is its start number {}, but the \
+                 broker group has already seen {which} start number {} at {address}",
                 theirs.node(),
                 theirs.raft,
                 theirs.boot.0,
@@ -516,7 +517,7 @@ fn find_lost_entries(theirs: &Hello, progress: &Progress) -> Option<LostEntries>
     // report it until their Raft core runs.
     if progress.leader == Some(theirs.id) && (1..progress.term).contains(&theirs.term) {
         return Some(lost_entries(format!(
-            "the directory of node {} has lost data: it is in term {}, and it had led in term {}",
+            "the directory of node {} has lost data: it is in term {}, but it was the leader in term {}",
             theirs.node(),
             theirs.term,
             progress.term
@@ -526,7 +527,8 @@ fn find_lost_entries(theirs: &Hello, progress: &Progress) -> Option<LostEntries>
     let last_index = theirs.last.map(|last| last.index);
     (theirs.term <= progress.term && last_index < Some(stored)).then(|| {
         lost_entries(format!(
-            "the log of node {} has lost entries: it ends at entry {last_index:?}, and it had acknowledged entry {stored}",
+            "the log of node {} has lost entries: it ends at entry {last_index:?}, but it had acknowledged \
+             entry {stored}",
             theirs.node()
         ))
     })

@@ -229,7 +229,10 @@ impl Transport {
         }
         // A directory that has lost both its identity and the entry that names its group needs that entry from the others.
         if group.is_some() && theirs.group != group {
-            return Err(io::Error::other(format!("node {} does not belong to this group", theirs.node())));
+            return Err(io::Error::other(format!(
+                "node {} does not belong to this broker group",
+                theirs.node()
+            )));
         }
         let mut out = BytesMut::new();
         let id = connection.next_request_id();

@@ -139,7 +139,8 @@ impl MemberIdentity {
             }
             Ok(Some(record)) if record.group.is_some_and(|group| is_of_another_group(&store, group)) => {
                 tracing::warn!(
-                    "the file {IDENTITY_FILE} belongs to another group: the identity is restored from the log"
+                    "the file {IDENTITY_FILE} belongs to another broker group: the identity is restored \
+                     from the log"
                 );
                 IdentityRecord::from_log(&store, node, random)?
             }
@@ -161,7 +162,9 @@ impl MemberIdentity {
         if let Some(lost_state) = lost_state_reason(&store, &record)
             && !is_sole_voter(&store, record.id)?
         {
-            tracing::warn!("this directory gets a new Raft id and joins its group again: {lost_state}");
+            tracing::warn!(
+                "this directory gets a new Raft id and joins its broker group again: {lost_state}"
+            );
             record.change_raft_id(random);
         }
         record.start_count += 1;

@@ -175,7 +175,7 @@ impl StateImage {
         let (group, membership) = decode_membership(&self.membership).map_err(StoreError::Illegal)?;
         if self.group != Some(group) {
             return Err(StoreError::Illegal(format!(
-                "the state belongs to group {:?}, but its membership to group {group}",
+                "the state belongs to broker group {:?}, but its membership to broker group {group}",
                 self.group
             )));
         }

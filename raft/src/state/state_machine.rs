@@ -149,7 +149,7 @@ impl AppliedState {
             let is_ours = is_related || image.group == member_identity.group();
             if !is_ours && image.last_applied().is_some() {
                 return Err(StoreError::Divergence(format!(
-                    "the state belongs to group {:?}, but the directory to group {:?}",
+                    "the state belongs to broker group {:?}, but the directory to broker group {:?}",
                     image.group,
                     member_identity.group()
                 ))
@@ -351,7 +351,7 @@ fn change_raft_id_after_loss(
     }
     match member_identity.change_raft_id(&world.random) {
         Ok(()) => StartError::RestartRequired(format!(
-            "{lost}: this directory gets a new Raft id and joins its group again"
+            "{lost}: this directory gets a new Raft id and joins its broker group again"
         )),
         Err(error) => error.into(),
     }

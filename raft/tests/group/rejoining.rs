@@ -109,7 +109,7 @@ async fn members_of_a_superseded_group_stop_for_good_even_with_a_leader() {
     let recovered = start(1, &members, dir.path()).await;
     for member in &old {
         let reason = wait_for_permanent_stop(member).await;
-        assert!(reason.contains("node 1 has gone on as a new group"), "{reason}");
+        assert!(reason.contains("node 1 has continued as a new broker group"), "{reason}");
     }
     send_messages(&wait_for_leader(std::slice::from_ref(&recovered)).await.group, 0, &bodies("c", 1)).await;
     assert_eq!(recovered.status().group_id, Some(group.to_string()));
@@ -118,7 +118,7 @@ async fn members_of_a_superseded_group_stop_for_good_even_with_a_leader() {
     // No member of the new group is running, but the old members have recorded on disk that their group was superseded.
     for node in [2, 3] {
         let reason = start_error(group_config(node, &members, dir.path())).await;
-        assert!(reason.contains("has gone on as a new group"), "{reason}");
+        assert!(reason.contains("has continued as a new broker group"), "{reason}");
     }
 
     // The old leader's directory is recovered as a separate copy. As long as it cannot reach the new group, it serves its
@@ -133,7 +133,7 @@ async fn members_of_a_superseded_group_stop_for_good_even_with_a_leader() {
     copy.shutdown().await;
     let recovered = start(1, &members, dir.path()).await;
     let in_reach = start(own.id, &[members[0].clone(), own.clone()], dir.path()).await;
-    assert!(wait_for_permanent_stop(&in_reach).await.contains("has gone on as a new group"));
+    assert!(wait_for_permanent_stop(&in_reach).await.contains("has continued as a new broker group"));
     wait_for_leader(std::slice::from_ref(&recovered)).await;
     recovered.shutdown().await;
 }
@@ -268,7 +268,7 @@ async fn duplicate_group_of_a_node_stops() {
 
     let back = start(1, &members[..1], other_dir.path()).await;
     let reason = wait_for_permanent_stop(&back).await;
-    assert!(reason.contains("founded beside"), "{reason}");
+    assert!(reason.contains("bootstrapped separately"), "{reason}");
     assert_eq!(start_error(group_config(1, &members[..1], other_dir.path())).await, reason);
     wait_for_leader(&groups).await;
     stop_all(&groups).await;
@@ -350,7 +350,7 @@ async fn group_that_was_founded_empty_stops_beside_a_recovered_one() {
     let recovered = start(1, &members, dir.path()).await;
     for member in &empty {
         let reason = wait_for_permanent_stop(member).await;
-        assert!(reason.contains("founded empty"), "{reason}");
+        assert!(reason.contains("bootstrapped without data"), "{reason}");
     }
     send_messages(&wait_for_leader(std::slice::from_ref(&recovered)).await.group, 0, &bodies("b", 1)).await;
     recovered.shutdown().await;

@@ -334,7 +334,10 @@ async fn feature_level_rises_once_every_member_supports_it() {
     groups.pop().unwrap().shutdown().await;
     match release(1, 1).await.map(drop) {
         Err(StartError::ReleaseTooOld(reason)) => {
-            assert!(reason.contains("node 1") && reason.contains("the group is at level 2"), "{reason}");
+            assert!(
+                reason.contains("node 1") && reason.contains("the broker group is at level 2"),
+                "{reason}"
+            );
         }
         other => panic!("{other:?}"),
     }

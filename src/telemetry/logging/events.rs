@@ -17,19 +17,31 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event("member-unreachable", "start that node, or repair the network to it"),
     event(
         "member-refused",
-        "give all nodes the same secret, names and segment size, and a release that the group accepts; \
-         a new node needs `raftmq member add`",
+        "give all nodes the same secret, names and segment size, and a release that the broker group \
+         accepts; a new node needs `raftmq member add`",
     ),
-    event("member-stopped", "remove the cause that this line names; the member is started again"),
+    event("member-stopped", "remove the cause that this line names; the member then starts again by itself"),
     event("membership-stalled", "start the nodes that `raftmq member list` shows as away"),
-    event("two-groups", "stop one of the two groups for good"),
+    event("two-groups", "stop one of the two broker groups for good"),
     event("broker-restarted", "read the broker's last lines above, and check the machine's memory and load"),
     event("name-server-unreachable", "start that name server, or correct the setting namesrv"),
     event("clock-skew", "synchronize the clocks of all nodes"),
-    event("disk-full", "free or add disk space, or shorten retention_hours; let an archive catch up"),
-    event("early-deletion", "add disk space, or shorten retention_hours; let an archive catch up"),
-    event("archive-failing", "remove the cause that this line names; `raftmq archive show` has the lag"),
-    event("archive-damaged", "put an intact copy of the object back, and find out what has changed it"),
+    event(
+        "disk-full",
+        "free or add disk space, or shorten retention_hours; if you use an archive, let it catch up",
+    ),
+    event(
+        "early-deletion",
+        "add disk space, or shorten retention_hours; if you use an archive, let it catch up",
+    ),
+    event(
+        "archive-failing",
+        "remove the cause that this line names; `raftmq archive show` says how far the archive is behind",
+    ),
+    event(
+        "archive-damaged",
+        "put an intact copy of the object back into the archive, and find out what has changed the object",
+    ),
     event("disk-failure", "check the disk and the permissions of the data directory"),
     event("corrupt-data", "check the disk, and replace it if this happens again"),
     event("overload", "find the slow disk or member that this line names, or send less"),
@@ -39,10 +51,13 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     event(
         "connection-limit",
         "close unused connections, or raise max_connections, max_connections_per_address or the limit on \
-         open files; list a proxy in proxy_protocol_from",
+         open files; if clients connect through a proxy, list it in proxy_protocol_from",
     ),
-    event("unconsumed-expired", "start the group's consumers, or raise retain_unconsumed_hours"),
-    event("subscription-conflict", "give all consumers of the group the same subscriptions"),
+    event(
+        "unconsumed-expired",
+        "start the consumers of the consumer group, or raise retain_unconsumed_hours",
+    ),
+    event("subscription-conflict", "give all consumers of the consumer group the same subscriptions"),
     event("client-refused", "correct the client as this line says"),
     event(
         "transaction-discarded",

@@ -428,7 +428,7 @@ pub(crate) fn recover_views(
     let begins_at_snapshot = *checkpoint == empty && log.start() > 0;
     if !begins_at_snapshot {
         let Some(reason) = checkpoint.recover(views)? else { return Ok(checkpoint.end) };
-        tracing::warn!("the views are rebuilt from the log: {reason}");
+        tracing::warn!("the queues and indexes are rebuilt from the log: {reason}");
         // The empty checkpoint is written before any view is deleted. Otherwise a crash could leave partly deleted views with the
         // old checkpoint.
         empty.write(disk, &path)?;
@@ -437,7 +437,9 @@ pub(crate) fn recover_views(
         disk.remove_all(folder).map_err(StoreError::io("remove", folder))?;
     }
     match empty.recover(views)? {
-        Some(reason) => Err(StoreError::Illegal(format!("the views cannot be rebuilt: {reason}"))),
+        Some(reason) => {
+            Err(StoreError::Illegal(format!("the queues and indexes cannot be rebuilt: {reason}")))
+        }
         None => Ok(empty.end),
     }
 }

@@ -111,8 +111,8 @@ impl Identity {
             None if matches_log == Some(false) => {
                 return Err(corrupt_file(
                     &path,
-                    "it is missing or corrupt, and the log belongs to another cluster or group or has \
-                     another segment length",
+                    "it is missing or corrupt, and the log belongs to another cluster or broker group or \
+                     has another segment length",
                 ));
             }
             _ => {}
@@ -198,9 +198,9 @@ fn parse_settings<'a>(path: &Path, text: &'a str) -> Result<BTreeMap<&'a str, &'
     let format = found.get("format").and_then(|format| format.parse::<u64>().ok());
     if format != Some(FORMAT_VERSION) {
         return Err(StoreError::Illegal(format!(
-            "{} is from a data directory of format {}, but this release reads format {FORMAT_VERSION}: start the \
-             release that created the directory, and move its topics to a new group with `raftmq migrate` \
-             (docs/start/migration.md)",
+            "{} is from a data directory of format {}, but this release reads format {FORMAT_VERSION}: \
+             start the release that created the directory, and move its topics to a new broker group with \
+             `raftmq migrate` (docs/start/migration.md)",
             path.display(),
             found.get("format").unwrap_or(&"nothing")
         )));
@@ -282,7 +282,7 @@ mod tests {
             for content in ["", &text[..5], &text.replace("cluster=c", "cluster=d")] {
                 std::fs::write(path, content).unwrap();
                 let error = check(&identity()).unwrap_err();
-                assert!(error.to_string().contains("another cluster or group"), "{error}");
+                assert!(error.to_string().contains("another cluster or broker group"), "{error}");
             }
         });
     }

@@ -341,7 +341,8 @@ impl CommitLog {
         if header.physical_offset != placement.start || header.chain != placement.chain {
             return Err(StoreError::Divergence(format!(
                 "entry {} of term {} stands at physical offset {} behind checksum {:08x} in the leader's \
-                 log; here it would stand at {} behind {:08x}. So the group's log has forked. {FORK_ADVICE}",
+                 log; here it would stand at {} behind {:08x}. So the broker group's log has forked. \
+                 {FORK_ADVICE}",
                 id.index, id.term, header.physical_offset, header.chain, placement.start, placement.chain
             )));
         }

@@ -34,7 +34,8 @@ pub(crate) fn open_watermarks(
     tracing::warn!(
         event = "corrupt-data",
         durable_until = flushed.tail.end,
-        "the watermarks are lost, and are rebuilt from the last checkpoint: {lost}"
+        "the record of the log's durable and committed ends is lost, and is rebuilt from the last \
+         checkpoint: {lost}"
     );
     let watermarks = Watermarks {
         flushed,

@@ -87,7 +87,7 @@ pub(super) fn schedule_view_rebuild(
     error: &StoreError,
 ) {
     if !needs_view_rebuild.swap(true, Ordering::Relaxed) {
-        let reason = format!("the next start rebuilds the views from the log: {error}");
+        let reason = format!("the next start rebuilds the queues and indexes from the log: {error}");
         failures.report(Failure { reason, restart: Restart::AtOnce });
     }
 }

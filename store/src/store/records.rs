@@ -79,7 +79,10 @@ impl Store {
     fn report_bad_view(&self, records: &LogSlice) -> StoreError {
         let error = records.segment().corruption_error(
             records.physical_offset(),
-            format!("a view names a record of {} bytes here, and the log has no such record", records.len()),
+            format!(
+                "a queue or an index names a record of {} bytes here, and the log has no such record",
+                records.len()
+            ),
         );
         schedule_view_rebuild(&self.needs_view_rebuild, &self.failures, &error);
         error

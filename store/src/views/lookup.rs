@@ -130,7 +130,8 @@ impl Store {
         })?;
         tracing::warn!(topic, queue_id, queue_offset, place = expected_offset,
             found = ?found.as_ref().map(LogSlice::physical_offset),
-            "a view names a wrong position for this queue offset, so the log was searched for the message");
+            "a queue or an index names a wrong position for this queue offset, so the log was searched for \
+             the message");
         Ok(found)
     }
 }

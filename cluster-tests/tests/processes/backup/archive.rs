@@ -71,7 +71,7 @@ fn archived_messages_outlive_their_leader_and_their_group() {
     let mut process = site.folder.start(&stranger, &guard);
     wait_until("the refusal", || process.try_wait().unwrap().is_some());
     assert_eq!(process.wait().unwrap().code(), Some(2));
-    assert!(site.folder.read("output").contains("is the archive of another group"));
+    assert!(site.folder.read("output").contains("is the archive of another broker group"));
     let admin = site.group.node(1).addr(PortKind::Admin);
     site.folder.expect(&format!("doctor --admin {admin} {flag}-typo"), 1, "create or mount it");
 

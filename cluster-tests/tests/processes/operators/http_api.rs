@@ -470,7 +470,10 @@ fn node_reaches_brokers_on_other_nodes_through_the_name_server() {
     rustix::process::kill_process(far_pid, rustix::process::Signal::STOP).unwrap();
     let partial = api(address, "GET /topics?all=true", &Value::Null).json();
     rustix::process::kill_process(far_pid, rustix::process::Signal::CONT).unwrap();
-    assert!(partial["warnings"][0].as_str().unwrap().starts_with("The part of far is missing"), "{partial}");
+    assert!(
+        partial["warnings"][0].as_str().unwrap().starts_with("The answer of far is missing"),
+        "{partial}"
+    );
     assert_eq!(partial["items"][0]["brokers"], json!(["near"]));
     [far, near].into_iter().for_each(stop);
 }

@@ -110,7 +110,10 @@ impl<C: Connection> Broker<C> {
         let reason = if *name == retry_topic(group)
             || state.groups.get(group).is_some_and(|group| group.lite().is_some())
         {
-            format!("{group} cannot do without its offsets in {name}: reset them to skip its messages")
+            format!(
+                "{group} needs its offsets in {name}, so they cannot be deleted: to skip the messages, \
+                 reset the offsets"
+            )
         } else if is_subscribed {
             format!(
                 "running consumers of {group} subscribe to {name}: stop them, or reset the offsets instead"

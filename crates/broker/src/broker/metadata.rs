@@ -99,7 +99,7 @@ impl<C: Connection> Broker<C> {
     /// A name or value is invalid, or this member is not the leader. No setting is changed then.
     pub async fn change_settings(&self, changes: &[(&str, &str)]) -> Result<(), Error> {
         self.dynamic_config.change_settings(&self.replica, changes).await?;
-        tracing::info!(settings = ?changes, "the group's settings have changed");
+        tracing::info!(settings = ?changes, "the broker group's settings have changed");
         Ok(())
     }
 }

@@ -133,10 +133,10 @@ impl<C: Connection> ConsumerGroup<C> {
                 event = "subscription-conflict",
                 group,
                 ways,
-                "the members of a consumer group subscribe differently"
+                "the consumers of a consumer group have different subscriptions"
             );
         } else if ways == 1 && self.running.len() > 1 {
-            tracing::info!(group, "the members of a consumer group subscribe alike again");
+            tracing::info!(group, "the consumers of a consumer group have the same subscriptions again");
         }
         Some(std::mem::replace(&mut self.running, running.into()))
     }

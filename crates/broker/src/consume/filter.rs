@@ -114,7 +114,7 @@ pub enum FilterError {
     TooLong(usize),
     #[error("the expression has {0} operations, more than {SQL_EXPRESSION_OPERATIONS_MAX}")]
     TooManyOperations(usize),
-    #[error("all expressions of the group have more than {SQL_OPERATIONS_PER_GROUP_MAX} operations")]
+    #[error("all expressions of the consumer group have more than {SQL_OPERATIONS_PER_GROUP_MAX} operations")]
     TooManyOperationsOfGroup,
     #[error("unknown expression type {0}")]
     UnknownType(String),

@@ -156,14 +156,18 @@ impl PendingOffsets {
         if self.is_reset(group, topic, queue_id) {
             return Ok(CommitOutcome::Ignored);
         } else if self.readers.has_missed_reset(group, topic) {
-            let why = format!("{group} was reset in {topic}, and pops it: pull before the next commit");
+            let why = format!(
+                "the consumer group {group} was reset in {topic}, and it also pops that topic: pull again \
+                 before you commit an offset"
+            );
             return Err(Error::ChangeRejected(why));
         } else if self.committed.get(group, topic, queue_id) <= Some(offset) {
             // The leader sees only the commits of a group that pulls from a follower.
             self.record_pull(group, topic, Duration::ZERO);
         } else if self.readers.is_mixed(group, topic) {
             return Err(Error::ChangeRejected(format!(
-                "consumers of {group} that pop {topic} are beyond offset {offset}: reset the group to go back"
+                "consumers of {group} that pop {topic} are beyond offset {offset}: to go back, reset the \
+                 offsets of the consumer group"
             )));
         }
         let mut table = self.table();
@@ -414,7 +418,7 @@ impl PendingOffsets {
         for batch in commits {
             match commit_change(replica, batch.clone()) {
                 Err(error) => {
-                    tracing::warn!(%error, offsets = batch.len(), "too large consumer offsets are dropped");
+                    tracing::warn!(%error, offsets = batch.len(), "consumer offsets are dropped, because they are too large for one log entry");
                     self.remove_pending(&batch);
                     outcome = Err(error.into());
                 }

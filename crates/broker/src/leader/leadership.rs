@@ -179,7 +179,9 @@ impl PendingWrite {
     /// See [`Self::in_time`].
     pub(crate) async fn result_in_time<T: Table>(self) -> Result<T::Outcome, Error> {
         let result = self.in_time().await?.first::<T>();
-        result.ok_or_else(|| Error::OutcomeUnknown("it is of another change".to_owned()))
+        result.ok_or_else(|| {
+            Error::OutcomeUnknown("the log has returned the result of another change".to_owned())
+        })
     }
 }
 

@@ -75,7 +75,10 @@ pub(super) const TOPIC_ATTRIBUTES: &[Attribute] = &[
         is_changeable: false,
         values: AllowedValues::Words { supported: &["DELETE"], unsupported: &["COMPACTION"] },
     },
-    Attribute::changeable(RESERVE_TIME, AllowedValues::Time("hours from 1, or -1 for the broker's time")),
+    Attribute::changeable(
+        RESERVE_TIME,
+        AllowedValues::Time("hours from 1, or -1 for the broker's retention time"),
+    ),
     Attribute::number(DEDUP_WINDOW_MS, 0, u32::MAX as i64),
     Attribute::changeable(RETENTION_MS, AllowedValues::Time("milliseconds from 1, or -1 for no limit")),
     Attribute::number(lite_attributes::EXPIRATION, -1, 43_200),

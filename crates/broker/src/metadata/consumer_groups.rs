@@ -164,7 +164,9 @@ impl ConsumerGroupRegistry {
     /// The table is full, or this member is not the leader.
     pub async fn put_group(&self, group: SubscriptionGroup) -> Result<(), Error> {
         if group.lite().is_some() {
-            self.replica.require_feature_level(CHILDREN_FEATURE_LEVEL, "a group for lite topics").await?;
+            self.replica
+                .require_feature_level(CHILDREN_FEATURE_LEVEL, "a consumer group for lite topics")
+                .await?;
         }
         self.reset_inherited_retry_topic(&group.name).await?;
         let groups = &self.replica.state().groups;

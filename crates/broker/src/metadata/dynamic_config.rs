@@ -237,7 +237,7 @@ const HOURS: Format = Time(HOUR_MS, 0..=HOURS_MAX);
 const MS: Format = Number("MS", 1..=u64::MAX);
 const COUNT: Format = Number("NUMBER", 1..=u32::MAX as u64);
 const DISK_PERCENT: Format = Number("PERCENT", 10..=95);
-const ANY_SIZE: Format = Size(0..=u64::MAX, "a number of bytes, 0 for any");
+const ANY_SIZE: Format = Size(0..=u64::MAX, "a number of bytes, 0 for no limit");
 const ENTRY_SIZE: Format =
     Size(1..=FRAME_PAYLOAD_BYTES_MAX as u64, "a number of bytes from 1 to the largest size of a log entry");
 const SWITCH: Format = Choice(&[("true", "true", 1), ("false", "false", 0)], "true or false");
@@ -252,36 +252,39 @@ pub static SETTINGS: &[GroupSetting] = &[
     setting!("retention_hours", "fileReservedTime", retention.time, Time(HOUR_MS, 1..=HOURS_MAX),
         "The shortest time that messages are kept, unless the disk is full"),
     setting!("retention_ms", "fileReservedTime", retention.time, Time(1, 1..=u64::MAX),
-        "The same in milliseconds, for short tests"),
+        "The retention time in milliseconds, for short tests"),
     setting!("retention_bytes", "commitLogMaxBytes", retention.bytes, ANY_SIZE,
-        "The largest size of the log, such as 500GiB; 0 for any. Older segments are deleted"),
+        "The largest size of the log, such as 500GiB; 0 for no limit. Older segments are deleted"),
     setting!("local_retention_hours", "localReservedTime", retention.local_time, HOURS,
-        "With an archive: the time after which archived segments leave the disks; 0 for `retention_hours`"),
+        "With an archive: the time after which archived segments are deleted from the local disks; 0 for \
+         `retention_hours`"),
     setting!("local_retention_bytes", "localLogMaxBytes", retention.local_bytes, ANY_SIZE,
-        "With an archive: the size of the log from which archived segments leave the disks; 0 for any"),
+        "With an archive: the size of the log above which archived segments are deleted from the local \
+         disks; 0 for no limit"),
     setting!("delete_unarchived", "deleteUnarchivedEnable", retention.deletes_unarchived, SWITCH,
-        "With an archive that is behind: lose the segments that `retention_hours`, `retention_bytes` or a \
-         full disk would delete without one, instead of keeping them until sends are refused"),
+        "Let `retention_hours`, `retention_bytes` and a full disk delete segments that are not archived \
+         yet. Otherwise, while the archive is behind, these segments are kept even if sends then have to be \
+         refused"),
     setting!("delete_when", "deleteWhen", retention.hours, HoursOfDay,
-        "The hours of the day (UTC) at which expired messages are deleted, such as `04` or `04;16`. Without \
-         it, at any time"),
+        "The hours of the day (UTC) at which expired messages are deleted, such as `04` or `04;16`. If this \
+         is not set, they are deleted at any time"),
     setting!("disk_max_used", "diskMaxUsedSpaceRatio", retention.disk_used, DISK_PERCENT,
         "The disk usage from which expired messages are deleted at any hour"),
     setting!("disk_clean_forcibly", "diskSpaceCleanForciblyRatio", retention.disk_forced, DISK_PERCENT,
         "The disk usage from which the oldest messages are deleted, even if they have not expired"),
     setting!("no_forced_cleaning", "cleanFileForciblyEnable", retention.is_forced, OPPOSITE_SWITCH,
         "Refuse new messages when the disk is full, instead of deleting old ones early. RocketMQ's setting \
-         says the opposite"),
+         has the opposite meaning"),
     setting!("expiry_paused", "expiryPaused", retention.is_paused, SWITCH,
         "Delete no message, open transaction or unused consumer group, even on a full disk. A restore or a \
-         forced recovery sets it"),
+         forced recovery turns this setting on"),
     setting!("retain_unconsumed_hours", "unconsumedReservedTime", retention.unconsumed, HOURS,
-        "The additional time for which messages are kept that a consumer group has not consumed, unless the \
-         log exceeds `retention_bytes` or a disk is too full"),
+        "How much longer a message is kept if a consumer group has not consumed it. This does not apply if \
+         the log exceeds `retention_bytes` or a disk is too full"),
     setting!("auto_create_topics", "autoCreateTopicEnable", auto_create_topic, SWITCH,
         "Let the first message create its topic"),
     setting!("auto_create_groups", "autoCreateSubscriptionGroup", auto_create_group, SWITCH,
-        "Let the first consumer create its group"),
+        "Let the first consumer create its consumer group"),
     setting!("permission", "brokerPermission", permission, PERMISSION,
         "The rights of clients in all topics. RocketMQ writes 4, 2 and 6"),
     setting!("max_message_size", "maxMessageSize", message_bytes, ENTRY_SIZE,
@@ -297,9 +300,9 @@ pub static SETTINGS: &[GroupSetting] = &[
     setting!("transaction_timeout_ms", "transactionTimeOut", transactions.times.first,
         Number("MS", 0..=u64::MAX),
         "The time after which a producer is asked for the outcome of an open transaction, unless the \
-         message sets another"),
+         message sets another time"),
     setting!("transaction_check_interval_ms", "transactionCheckInterval", transactions.times.interval, MS,
-        "The time between two such checks"),
+        "The time between two checks of an open transaction"),
     setting!("transaction_check_max", "transactionCheckMax", transactions.checks_max,
         Number("TIMES", 0..=u32::MAX as u64),
         "The number of checks after which a message is moved to `TRANS_CHECK_MAX_TIME_TOPIC`"),
@@ -311,8 +314,8 @@ pub static SETTINGS: &[GroupSetting] = &[
         "Apply RocketMQ's narrower limits to properties, delays, invisible times and pulls, so that \
          applications stay able to run on it"),
     setting!("request_mode", "defaultMessageRequestMode", pops_by_default, REQUEST_MODE,
-        "The way in which consumers read if they let the broker assign their queues, unless `raftmq group \
-         mode` has set another"),
+        "Whether consumers pull or pop if they let the broker assign their queues. `raftmq group mode` \
+         overrides this for one consumer group and topic"),
     setting!("store_replies", "storeReplyMessageEnable", stores_replies, SWITCH,
         "Also store the replies of request-reply messaging"),
     setting!("trace", "traceOn", trace_on, SWITCH,
@@ -322,8 +325,7 @@ pub static SETTINGS: &[GroupSetting] = &[
     setting!("max_groups", "maxSubscriptionGroupCount", tables.groups, COUNT,
         "The largest number of consumer groups"),
     setting!("max_offsets", "maxConsumerOffsetCount", tables.offsets, COUNT,
-        "The largest number of committed offsets, of which each consumer group has one for each of its \
-         queues"),
+        "The largest number of committed offsets. Each consumer group has one offset for each of its queues"),
     setting!("max_children", "maxLmqConsumeQueueNum", tables.children, COUNT,
         "The largest number of lite topics and light queues together"),
     setting!("max_lite_subscriptions", "maxLiteSubscriptionCount", tables.lite_subscriptions, COUNT,

@@ -11,7 +11,7 @@ pub enum MetadataError {
     BlankTopic,
     #[error("The topic[{0}] is conflict with system topic.")]
     SystemTopic(String),
-    #[error("a lite topic cannot be deleted: set lite.topic.expiration, or delete its parent")]
+    #[error("a lite topic cannot be deleted: set lite.topic.expiration, or delete its parent topic")]
     LiteTopicDeletion,
     /// A topic would have no read queues, or no write queues. `field` is RocketMQ's name of that number.
     #[error("{field} of topic[{topic}] is {count}, must be above 0")]

@@ -76,7 +76,8 @@ impl LaneChecks {
                     && family.is_some_and(|family| family.rule_count(name) >= LANE_RULES_MAX) =>
             {
                 return refusal(format!(
-                    "the lane {name} has {LANE_RULES_MAX} rules with unconsumed messages: let it and {} catch up first",
+                    "the lane {name} has {LANE_RULES_MAX} rules with unconsumed messages: let the lane and \
+                     {} catch up first",
                     lane.base
                 ));
             }

@@ -65,7 +65,7 @@ impl SystemTopics {
         }
         self.replica.group().wait_for_first_feature_level().await;
         self.dynamic_config.change_settings(&self.replica, &unset).await?;
-        tracing::info!(settings = ?unset, "the new group has taken its settings from the configuration file");
+        tracing::info!(settings = ?unset, "the new broker group has taken its settings from the configuration file");
         Ok(())
     }
 }

@@ -71,7 +71,8 @@ impl TableUsageMonitor {
                 what: "topics",
                 count: state.topics.count(),
                 limit: limits.topics,
-                remedy: "raise maxTopicCount, or have unused groups deleted with their retry topics (unusedGroupReservedTime)",
+                remedy: "raise maxTopicCount, or have unused consumer groups deleted with their retry topics \
+                     (unusedGroupReservedTime)",
             },
             TableUsage {
                 what: "subscription groups",
@@ -83,13 +84,15 @@ impl TableUsageMonitor {
                 what: "consumer offsets",
                 count: state.offsets.count(),
                 limit: limits.offsets,
-                remedy: "raise maxConsumerOffsetCount, or have unused groups deleted (unusedGroupReservedTime)",
+                remedy: "raise maxConsumerOffsetCount, or have unused consumer groups deleted \
+                     (unusedGroupReservedTime)",
             },
             TableUsage {
                 what: "topics in a registration with the name servers, counted in bytes",
                 count: state.topics.registration_bytes(),
                 limit: REGISTRATION_BYTES_MAX,
-                remedy: "delete unused topics, or have unused groups deleted with their retry topics (unusedGroupReservedTime)",
+                remedy: "delete unused topics, or have unused consumer groups deleted with their retry \
+                    topics (unusedGroupReservedTime)",
             },
             TableUsage {
                 what: "lite topics and light queues",
@@ -107,7 +110,7 @@ impl TableUsageMonitor {
                 what: "offsets in lite topics",
                 count: state.offsets.children.count(),
                 limit: CHILD_OFFSETS_MAX,
-                remedy: "set lite.topic.expiration, or delete unused groups",
+                remedy: "set lite.topic.expiration, or delete unused consumer groups",
             },
             TableUsage {
                 what: "subscriptions to lite topics",

@@ -19,7 +19,8 @@ const STALL_TIME: Duration = Duration::from_secs(30);
 /// New stalls are logged at this interval.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The cause for a task that needs the group's time and lacks it.
-pub(crate) const TIME_UNKNOWN: &str = "a majority of the voters has not told the leader its time";
+pub(crate) const TIME_UNKNOWN: &str =
+    "a majority of the voters has not reported its clock time to the leader yet";
 
 /// A background task of the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,16 +73,20 @@ impl Task {
     fn remedy(self) -> &'static str {
         match self {
             Self::LeaseExpiry | Self::Retries | Self::Deployments | Self::SystemTopics => {
-                "Raise the limit, free the disk or repair the archive that is named. For another cause, move \
-                 the leadership."
+                "If the cause names a limit, a disk or the archive, raise that limit, free disk space or \
+                 repair the archive. For any other cause, move the leadership to another node."
             }
             Self::TimerIndex | Self::Dispatch => {
-                "Check the node's disk, and start all members so that they repair its log."
+                "Check the node's disk, and start all members so that they can repair the node's copy of \
+                 the messages."
             }
             Self::Checkpoints | Self::SegmentDeletion => {
-                "Check the node's disk. Its log names a file that cannot be written or deleted."
+                "Check the node's disk. The node's log names the file that cannot be written or deleted."
             }
-            _ => "Free disk space if it is short. Otherwise move the leadership, and check the node's disk.",
+            _ => {
+                "If the disk is nearly full, free some space. Otherwise move the leadership to another \
+                 node, and check the node's disk."
+            }
         }
     }
 }

@@ -55,7 +55,9 @@ impl Replica {
             } else if is_light_queue(name) {
                 self.check_feature_level(CHILDREN_FEATURE_LEVEL, "a light queue").and(Err(missing))
             } else if reserved_part(name).is_some() {
-                Err(Error::Unsupported("a lite topic is no light queue: use a lite consumer of its parent"))
+                Err(Error::Unsupported(
+                    "a lite topic is not a light queue: use a lite consumer of its parent topic",
+                ))
             } else {
                 Err(missing)
             }

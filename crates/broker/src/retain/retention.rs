@@ -412,7 +412,10 @@ impl Retention {
         let end = step.end;
         self.wait_for_freed_space().await;
         if !step.fits(self.replica.store()) {
-            let why = format!("the disk has no space to carry {} bytes of pending messages", step.cost);
+            let why = format!(
+                "the disk has no space to copy {} bytes of pending messages out of the expired segments",
+                step.cost
+            );
             return Err(LimitReached::Log(why).into());
         }
         // Deliveries would take the space that this step and the next ones need.
@@ -544,7 +547,7 @@ impl Retention {
                 group,
                 topic,
                 messages,
-                "messages expired before a group consumed them"
+                "messages expired before a consumer group consumed them"
             );
             let key = (group, topic);
             if status.losses.len() < UNCONSUMED_LOSSES_MAX || status.losses.contains_key(&key) {

@@ -182,7 +182,7 @@ fn warn_of_limit(name: &str, limit: usize) {
             event = "deletion-forgotten",
             topic = name,
             limit,
-            "the table of deletions is full, so the oldest deletion is no longer watched"
+            "the table of deletions is full, so the oldest deletion is forgotten"
         );
     }
 }

@@ -31,8 +31,8 @@ impl FirstUsers {
         }
         match &found.name_server_with_users {
             Some(address) => Self::Unknown(format!(
-                "the name server {address} knows users of this cluster, but no broker group that has them runs (if \
-                 those groups are gone for good, restart that name server)"
+                "the name server {address} knows users of this cluster, but no broker group that has them \
+                 runs (if those broker groups are gone for good, restart that name server)"
             )),
             None => Self::OfFile,
         }

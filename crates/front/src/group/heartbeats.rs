@@ -176,7 +176,7 @@ fn check_heartbeat(heartbeat: &Heartbeat) -> Result<(), Refusal> {
     let groups = heartbeat.producer_groups.len() + heartbeat.consumers.len();
     if groups > HEARTBEAT_GROUPS_MAX {
         return Err(Refusal::invalid_parameter(format!(
-            "{groups} groups in a heartbeat, at most {HEARTBEAT_GROUPS_MAX}"
+            "{groups} consumer groups and producer groups in a heartbeat, at most {HEARTBEAT_GROUPS_MAX}"
         )));
     }
     Ok(())

@@ -26,7 +26,7 @@ pub(crate) async fn recall_message(
         RecallOutcome::Recalled => Ok(unique_key),
         RecallOutcome::Delivered => Err("recall failed, the message is already delivered"),
         RecallOutcome::Unknown => {
-            Err("recall failed, the message is unknown: it does not wait on this broker")
+            Err("recall failed, the message is unknown: it is not waiting on this broker")
         }
     })
 }

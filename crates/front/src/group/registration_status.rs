@@ -80,7 +80,7 @@ impl RegistrationStatus {
             let _ = status.wait_for(|status| status.topics_version >= version || status.is_failing).await;
         }));
         if timeout(NAME_SERVER_TIMEOUT + REGISTRATION_RETRY_DELAY, all_registered).await.is_err() {
-            tracing::warn!(version, "not every name server knows the changed topics in time");
+            tracing::warn!(version, "some name servers have not learned of the changed topics in time");
         }
     }
 

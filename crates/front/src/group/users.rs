@@ -130,7 +130,8 @@ impl GroupContext {
         self.charge_output(channel);
         match self.enforced_access().zip(channel.grants.lock().payer.as_ref()) {
             Some((access, payer)) if !access.has_bytes_left(payer) => Err(Refusal::unavailable(
-                "[RATE_LIMIT]earlier answers have used up the user's bytes: slow down, or raise its limit",
+                "[RATE_LIMIT]earlier answers have used up the user's bytes per second: slow down, or raise \
+                 its limit",
             )
             .because(RefusalReason::Busy)),
             _ => Ok(()),
@@ -288,7 +289,7 @@ impl UserTurn<'_> {
         };
         let directory = self.directory();
         if directory.version() > 0 {
-            tracing::info!(users = directory.users().len(), source, "the group has its first users");
+            tracing::info!(users = directory.users().len(), source, "the broker group has its first users");
         }
         Ok(())
     }
@@ -312,8 +313,8 @@ impl UserTurn<'_> {
             tracing::warn!(
                 event = "no-users",
                 changes = edits.len(),
-                "disabling the restored users that differ from those of other broker groups: get the current ones \
-                 with `raftmq user copy`"
+                "disabling the restored users that differ from those of other broker groups: get the \
+                 current users with `raftmq user copy`"
             );
         }
         self.propose_in_parts(edits).await
@@ -371,7 +372,7 @@ fn warn_of_missing_users(copied: &Directory, found: &UsersByGroup) {
         tracing::warn!(
             event = "no-users",
             "this new broker group has no users, because the other broker groups have none: create one with \
-             `raftmq user add`, and log in for that with RAFTMQ_CLIENT_ACL_KEY_FILE"
+             `raftmq user add`, and log in for that command with RAFTMQ_CLIENT_ACL_KEY_FILE"
         );
     }
 }

@@ -154,7 +154,7 @@ pub(super) fn check_group(context: &GroupContext, group: &str) -> Result<(), Fai
     context.broker.consumer_groups().check_joinable(group).map_err(|error| match error {
         Error::NoGroup(_) => Failure::new(
             Code::ConsumerGroupNotFound,
-            format!("the group {group} does not exist: create it with `raftmq group create`"),
+            format!("the consumer group {group} does not exist: create it with `raftmq group create`"),
         ),
         invalid => Failure::new(Code::IllegalConsumerGroup, invalid.to_string()),
     })

@@ -84,7 +84,7 @@ fn check<'a>(
     if name_of(&message.topic) != topic.name {
         return Err(Failure::new(
             Code::MessageCorrupted,
-            "the messages have different topics: send one request for each",
+            "the messages have different topics: send one request for each topic",
         ));
     } else if bytes == 0 {
         return Err(Failure::new(Code::MessageBodyEmpty, "the body is empty: send at least one byte"));

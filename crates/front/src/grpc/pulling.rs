@@ -152,10 +152,9 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
 pub(super) fn get_offset(call: &Call, request: &pb::GetOffsetRequest) -> CallResult {
     let (topic, queue_id) = existing_queue(call, &request.message_queue)?;
     let committed = call.context.broker.offsets().get(name_of(&request.group), topic, queue_id);
-    offset_answer(
-        committed
-            .ok_or_else(|| Failure::new(Code::OffsetNotFound, "the group has no offset in this queue"))?,
-    )
+    offset_answer(committed.ok_or_else(|| {
+        Failure::new(Code::OffsetNotFound, "the consumer group has no offset in this queue")
+    })?)
 }
 
 pub(super) async fn query_offset(call: &Call, request: &pb::QueryOffsetRequest) -> CallResult {

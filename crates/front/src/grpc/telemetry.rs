@@ -91,7 +91,7 @@ impl Telemetry {
             let message = tokio::select! {
                 message = reading => message?,
                 // An error makes the client open its stream again, on its next connection.
-                () = connection.wait_for(ConnectionState::Ending) => return Err(RpcStatus::unavailable("this member stops, or reaches no leader")),
+                () = connection.wait_for(ConnectionState::Ending) => return Err(RpcStatus::unavailable("this member is stopping, or cannot reach a leader")),
             };
             let Some(message) = message else { return Ok(()) };
             meter.release();

@@ -62,8 +62,8 @@ impl NameGuard {
                 event = "two-groups",
                 name_server = name_server.address,
                 holder,
-                "a broker of another system has this broker name, so this member does not register there; \
-                 a migration needs a new group with another --broker-name"
+                "a broker of another system has this broker name, so this member does not register there; a \
+                 migration needs a new broker group with another --broker-name"
             );
         }
         self.holder = holder;

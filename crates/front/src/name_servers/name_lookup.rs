@@ -95,13 +95,14 @@ async fn query_group(process: &ProcessContext, broker: &str) -> Result<Option<Re
         return match table.get(ROLE_KEY) {
             Some(_) if table.contains_key(MEMBERS_KEY) => Ok(None),
             Some(_) => {
-                Err("its release does not report its group: upgrade it, or start this node with --join"
+                Err("its release does not report its broker group: upgrade it, or start this node with \
+                     --join"
                     .into())
             }
-            None => Err("it is no broker of RaftMQ: choose another --broker-name".into()),
+            None => Err("it is not a RaftMQ broker: choose another --broker-name".into()),
         };
     };
-    let group = group.parse().map_err(|_| format!("{group:?} is not a valid group id"))?;
+    let group = group.parse().map_err(|_| format!("{group:?} is not a valid broker group id"))?;
     let members = parse_members(members).map(|(id, raft)| Member { id, raft: raft.to_owned() });
     Ok(Some(RegisteredBroker { client: broker.to_owned(), group, members: members.collect() }))
 }
@@ -179,7 +180,7 @@ mod tests {
         let nobody = raftmq_testkit::free_address().to_string();
         let found = look_up(&[&earlier, &other], &[&nobody]).await;
         assert_eq!(found.holders, []);
-        for why in [&*nobody, "its release", "no broker of RaftMQ"] {
+        for why in [&*nobody, "its release", "not a RaftMQ broker"] {
             assert!(found.failures.iter().any(|unknown| unknown.contains(why)), "{why}: {found:?}");
         }
     }

@@ -499,7 +499,8 @@ pub(crate) fn forward_registration(
             answer.map_err(|error| error.to_string())
         } else {
             Err(format!(
-                "{address:?} is none of this member's name servers: start all members with the same --namesrv"
+                "{address:?} is not one of this member's name servers: start all members with the same \
+                 --namesrv"
             ))
         };
         let mut answer = answer.unwrap_or_else(|remark| {

@@ -41,7 +41,10 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
                 .extract_if(.., |(known, _)| !wanted.remove(&known.address))
                 .for_each(|(_, task)| task.abort());
             for known in wanted.iter().map(|address| KnownNameServer::new(address)) {
-                tracing::info!(name_server = known.address, "registering at the name server of a member too");
+                tracing::info!(
+                    name_server = known.address,
+                    "also registering at the name server that another member runs"
+                );
                 learned.push((known.clone(), register(known)));
             }
             let all = configured.iter().chain(&learned).map(|(known, _)| known);

@@ -182,7 +182,8 @@ impl Connection {
             self.channel.record_activity(self.context.process.uptime_ms());
             if self.is_new && PROXY_HEADER_STARTS.iter().any(|start| input.starts_with(start)) {
                 let address = self.channel.peer.ip();
-                tracing::warn!(event = "host-setup", %address, "proxy_protocol_from lacks this proxy");
+                tracing::warn!(event = "host-setup", %address, "a client sends a PROXY header, but its \
+                    address is not in the setting proxy_protocol_from: add the proxy there");
             }
             let unhandled = input.len();
             self.handle_input(&mut input).await?;

@@ -353,7 +353,8 @@ fn log_question_for_name_server(command: &Command, peer: std::net::SocketAddr) {
         tracing::warn!(
             event = "client-refused",
             %peer,
-            "a client takes the broker's port for a name server: give it the address of a name server, whose port is 9876 by default"
+            "a client uses the broker's port as its name server address: give the client the address of a \
+             name server, whose port is 9876 by default"
         );
     }
 }

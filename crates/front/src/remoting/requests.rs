@@ -611,7 +611,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     // Requests for features that this broker does not have.
     RequestSpec::unsupported(
         GET_BROKER_HA_STATUS,
-        "Raft replicates the group's log: the admin API's /cluster shows the progress of each member",
+        "Raft replicates the broker group's log: the admin API's /cluster shows the progress of each member",
     ),
     RequestSpec::unsupported(
         RESET_MASTER_FLUSH_OFFSET,
@@ -623,11 +623,11 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     ),
     RequestSpec::unsupported(
         ADD_BROKER,
-        "a process serves only the groups that it is started with: see --group",
+        "a process serves only the broker groups that it is started with: see --group",
     ),
     RequestSpec::unsupported(
         REMOVE_BROKER,
-        "a process serves only the groups that it is started with: see --group",
+        "a process serves only the broker groups that it is started with: see --group",
     ),
     RequestSpec::unsupported(CHECK_ROCKSDB_CQ_WRITE_PROGRESS, "this broker does not use RocksDB"),
     RequestSpec::unsupported(EXPORT_ROCKSDB_CONFIG_TO_JSON, "this broker does not use RocksDB"),

@@ -238,7 +238,7 @@ impl Answer {
                 ))
             }
             response::NO_PERMISSION => ProblemKind::Refused
-                .with(format!("{address} does not trust this node: give both the same acl_key_file")),
+                .with(format!("{address} does not trust this node: give both nodes the same acl_key_file")),
             _ if reason == RefusalReason::OutcomeUnknown => ProblemKind::OutcomeUnknown.with(remark),
             _ => ProblemKind::Unavailable.with(remark),
         })

@@ -277,8 +277,11 @@ impl Admin {
                 Some(details) if !caller.may_see(&details.message) => {
                     return Err(ProblemKind::Forbidden.with(
                         match WAITING_TOPICS.contains(&&*details.message.topic) {
-                            true => "this waiting message needs the right to read the topic that will get it",
-                            false => "this retry needs rights to its consumer group and topic",
+                            true => {
+                                "to see this waiting message, you need the right to read the topic that \
+                                 will get it"
+                            }
+                            false => "to see this retry, you need rights to its consumer group and topic",
                         },
                     ));
                 }
@@ -424,7 +427,8 @@ impl Execution<'_> {
             self.fan_out.execute::<Topic>(self.broker, Call::of(GetTopic { topic: name.to_owned() })).await?;
         if parts.iter().flat_map(|(_, topic)| &topic.configs).any(|config| config.is_light_queue) {
             return Err(ProblemKind::Forbidden.with(
-                "a light queue has messages of any topic, so its list needs the right to read all topics",
+                "a light queue has messages of any topic, so to list its messages you need the right to \
+                 read all topics",
             ));
         }
         Ok(())

@@ -82,7 +82,7 @@ pub(crate) fn first_offset_after(key: Option<&str>, broker: &str) -> Result<u64,
 
 fn invalid_position(key: &str) -> Problem {
     ProblemKind::Invalid
-        .with(format!("after is {}: pass the value that the previous page has named", quoted(key)))
+        .with(format!("after is {}: pass the value that the previous page returned", quoted(key)))
 }
 
 #[cfg(test)]

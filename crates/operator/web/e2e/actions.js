@@ -108,7 +108,7 @@ export async function checkMembers(tab, cluster, first) {
   stops.push(cluster.join(second));
   await waitFor(`${second}:true`);
   await tab.press(`Remove node ${second}`);
-  await tab.confirm("It can be stopped once", "has accepted");
+  await tab.confirm("You can stop the node once", "has accepted");
   await waitFor("");
   await tab.submit("Remove a node by its number", { node: String(second) });
   await tab.confirm(`Remove node ${second}`, "has accepted");

@@ -65,7 +65,7 @@ async fn confirm_or_execute(
     // Browsers send each line break as two characters.
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("\r\n", "\n"));
     let action = spec.request(Map::new(), &fields)?.with_absolute_times(now_ms, |utc_ms| utc_ms);
-    let effect = action.effect().ok_or_else(|| ProblemKind::Invalid.with("this is no action"))?;
+    let effect = action.effect().ok_or_else(|| ProblemKind::Invalid.with("this is not an action"))?;
     if is_confirmed {
         return execute(visit, action).await;
     }

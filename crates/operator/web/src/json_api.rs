@@ -55,7 +55,7 @@ async fn execute(spec: &Spec, host: &dyn Host, request: Request) -> Result<Value
         // The parser's own message could quote a secret.
         false if is_json => serde_json::from_slice(&body).map_err(|error| {
             ProblemKind::Invalid.with(format!(
-                "the body is no JSON object: see line {}, column {}",
+                "the body is not a JSON object: see line {}, column {}",
                 error.line(),
                 error.column()
             ))

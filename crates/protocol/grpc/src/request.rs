@@ -85,7 +85,7 @@ impl Request {
     /// The bytes are not a request of this method, or it has too many fields.
     pub fn decode(method: Method, bytes: Bytes) -> Result<Self, Status> {
         let invalid = |error| {
-            Status::new(Code::BadRequest, format!("this is no request for {}: {error}", method.name()))
+            Status::new(Code::BadRequest, format!("this is not a request for {}: {error}", method.name()))
         };
         let (messages, body_bytes) =
             if method == Method::SendMessage { count_messages(&bytes).map_err(invalid)? } else { (0, 0) };

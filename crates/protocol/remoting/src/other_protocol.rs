@@ -139,8 +139,9 @@ impl OtherProtocolLog {
             tracing::warn!(
                 event = "client-refused",
                 client = %peer,
-                "a client begins with TLS, which is off here: set tls_cert_file, or switch TLS off in the client. A \
-                 gRPC client needs the HTTP ports of the nodes, by default 8081, and not those of name servers"
+                "a client tries to use TLS, which is off on this node: set tls_cert_file, or switch TLS off \
+                 in the client. A gRPC client needs the HTTP ports of the nodes, by default 8081, and not \
+                 those of name servers"
             );
         }
     }

@@ -43,7 +43,8 @@ impl EntryWriter {
             let (group, _) = decode_membership(frame.payload()).map_err(StoreError::Illegal)?;
             if let Some(own) = self.member_identity.group().filter(|own| !own.is_related(group)) {
                 return Err(StoreError::Divergence(format!(
-                    "the leader sent an entry of group {group}, but this log belongs to group {own}"
+                    "the leader sent an entry of broker group {group}, but this log belongs to broker group \
+                     {own}"
                 )));
             }
         }

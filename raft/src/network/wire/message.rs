@@ -90,7 +90,8 @@ pub(crate) enum WireError {
     #[error("a message has {length} bytes, and the limits are 9 and {limit}")]
     Length { length: usize, limit: usize },
     #[error(
-        "the other member uses protocol version {0} and this release version {PROTOCOL_VERSION}: run the same release on both"
+        "the other member uses protocol version {0} and this release version {PROTOCOL_VERSION}: run the \
+         same release on both nodes"
     )]
     Version(u32),
     #[error("unknown message kind {0}")]

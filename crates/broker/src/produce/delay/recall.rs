@@ -81,7 +81,9 @@ impl DeliveryDriver {
             leadership.write(entry).await.stored()
         });
         let outcomes = in_time(writing).await?.map_err(|_| NotServing::Stopping)??;
-        outcomes.first::<Recalls>().ok_or_else(|| Error::OutcomeUnknown("it is of another change".to_owned()))
+        outcomes.first::<Recalls>().ok_or_else(|| {
+            Error::OutcomeUnknown("the log has returned the result of another change".to_owned())
+        })
     }
 
     pub(super) async fn cancel_level(
@@ -128,7 +130,9 @@ impl DeliveryDriver {
     fn refuse_during_handover(&self) -> Result<(), Error> {
         if self.replica.state().handover.change().is_some() {
             return Err(Error::ChangeRejected(
-                "this broker group is being retired, and another one delivers the message: use `raftmq delay cancel` afterwards".to_owned(),
+                "this broker group is being retired, and another broker group will deliver the message: use \
+                 `raftmq delay cancel` when the retirement has finished"
+                    .to_owned(),
             ));
         }
         Ok(())

@@ -87,8 +87,8 @@ fn light_queue_read_by<'a>(
     }
     match queues.into_iter().find(|name| reads(name)) {
         None if !reads(origin_topic(dead_letter)) => Err(Error::ChangeRejected(
-            "the consumer group has no offset in the topic or the light queues of this dead letter, so it is unknown \
-             where it reads: start one of its consumers, and try again"
+            "the consumer group has no offset in the topic or the light queues of this dead letter, so it \
+             is unknown which topic it reads: start one of its consumers, and try again"
                 .to_owned(),
         )),
         found => Ok(found),

@@ -151,7 +151,10 @@ impl fmt::Display for Claim {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Backlog(BacklogClaim { group, topic, .. }) => {
-                return write!(formatter, "messages of {topic} that group {group} has not consumed");
+                return write!(
+                    formatter,
+                    "messages of {topic} that the consumer group {group} has not consumed"
+                );
             }
             Self::Pause => PAUSED_HOLD,
             Self::Children => CHILDREN_HOLD,

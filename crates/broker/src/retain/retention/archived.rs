@@ -264,7 +264,9 @@ impl Survey {
         let mut claims = self.standing_claims(name);
         for (group, backlogs) in &expiring.backlogs {
             if let Some(from) = expiring.first_claimed(backlogs, Backlog::keeps_below)? {
-                let by = format!("messages of {name} that group {group} has popped and not acknowledged");
+                let by = format!(
+                    "messages of {name} that the consumer group {group} has popped and not acknowledged"
+                );
                 claims.push(Claim::Pending { from, by });
             }
             let retry_time = self.retry_time(group, name);

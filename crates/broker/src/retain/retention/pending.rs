@@ -80,7 +80,9 @@ pub(super) fn in_flight(replica: &Replica, end: u64) -> Result<Vec<PendingQueue>
         let Some(stored) = stored.filter(|_| !is_left) else { continue };
         let kept = stored.offset_from(end)?;
         if leases.first().is_some_and(|first| first < kept) {
-            let by = format!("messages of {topic} that group {group} has popped and not acknowledged");
+            let by = format!(
+                "messages of {topic} that the consumer group {group} has popped and not acknowledged"
+            );
             let (_, offsets) = queues.entry((topic.to_owned(), queue_id)).or_insert((by, BTreeMap::new()));
             let expiring = leases.messages_from(0).take_while(|(offset, _)| *offset < kept);
             offsets.extend(expiring.map(|(offset, _)| (offset, (0, 0))));

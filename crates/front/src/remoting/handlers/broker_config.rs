@@ -91,7 +91,7 @@ const START_ONLY_SETTINGS: [(&str, &str); 12] = [
     ("aclEnable", "--acl"),
     ("flushDiskType", "--flush"),
     ("listenPort", "--listen"),
-    ("mappedFileSizeCommitLog", "--segment-size, when the group is made,"),
+    ("mappedFileSizeCommitLog", "--segment-size, when the broker group is created,"),
     ("messageDelayLevel", "--message-delay-level"),
     ("namesrvAddr", "--namesrv"),
     ("raftElectionTimeoutMs", "--election-ms"),

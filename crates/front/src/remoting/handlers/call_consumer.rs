@@ -88,7 +88,7 @@ pub(crate) async fn consumer_status(context: Arc<GroupContext>, command: Command
     let mut header = ConsumerStatusHeader::decode(&command)?;
     let _permit = context.process.status_requests.try_acquire().map_err(|_| {
         Refusal::busy(format!(
-            "the members of {CONSUMER_STATUS_REQUESTS_MAX} groups are being asked for their offsets"
+            "the members of {CONSUMER_STATUS_REQUESTS_MAX} consumer groups are being asked for their offsets"
         ))
     })?;
     let client_id = header.client_id.take().filter(|id| !id.trim().is_empty());

@@ -52,8 +52,9 @@ pub(crate) fn producer_connection(context: &GroupContext, command: &Command) -> 
 pub(crate) async fn all_producers(context: &Arc<GroupContext>) -> HandlerResult {
     let count = context.broker.clients().producer_count();
     if count > REPORTED_PRODUCERS_MAX {
-        let remark =
-            format!("{count} producers, at most {REPORTED_PRODUCERS_MAX}: ask for one group at a time");
+        let remark = format!(
+            "{count} producers, at most {REPORTED_PRODUCERS_MAX}: ask for one producer group at a time"
+        );
         return Err(Refusal::error(remark));
     }
     context.run_report(producer_table).await
@@ -205,8 +206,9 @@ fn stats_of_groups(context: &GroupContext, header: &BrokerConsumeStatsHeader) ->
 /// Returns an error if adding the topic's queues to the `queues` already in the answer would exceed `REPORTED_QUEUES_MAX`.
 fn check_queue_count(queues: usize, topic: &Topic) -> Result<(), Refusal> {
     if queues + topic.read_queues as usize > REPORTED_QUEUES_MAX {
-        let remark =
-            format!("more than {REPORTED_QUEUES_MAX} queues: ask for one group or one topic at a time");
+        let remark = format!(
+            "more than {REPORTED_QUEUES_MAX} queues: ask for one consumer group or one topic at a time"
+        );
         return Err(Refusal::error(remark));
     }
     Ok(())

@@ -129,7 +129,7 @@ async fn refresh_subscriptions(
         .broker
         .clients()
         .member(group, client.connection.id())
-        .ok_or("the client has left the group")?;
+        .ok_or("the client has left the consumer group")?;
     let subscriptions = running.subscription_set.iter().map(subscription_from).collect();
     let consumer = ConsumerData { subscriptions, ..member.1 };
     join_consumer_group(context, &consumer, false, &member.0).map_err(|refusal| refusal.remark.into_owned())

@@ -110,7 +110,7 @@ async fn stopping_member_ends_receives_and_telemetry_at_once() {
     assert_eq!(tokio::join!(client.try_receive(&wait), stopping).0.0, Code::MessageNotFound);
     assert_eq!(
         telemetry.input.message().await.unwrap_err().message(),
-        "this member stops, or reaches no leader"
+        "this member is stopping, or cannot reach a leader"
     );
     cluster.stop().await;
 }
@@ -151,7 +151,7 @@ async fn member_that_is_cut_off_ends_its_connections_and_later_accepts_new_ones(
         group.shutdown().await;
     }
     let ended = timeout(TEST_TIMEOUT, telemetry.input.message()).await.unwrap();
-    assert_eq!(ended.unwrap_err().message(), "this member stops, or reaches no leader");
+    assert_eq!(ended.unwrap_err().message(), "this member is stopping, or cannot reach a leader");
     cluster.wait_until(|cluster| !cluster.members[0].0.context.grpc_clients.is_turning_away()).await;
     let route = pb::QueryRouteRequest { topic: named("T"), endpoints: None };
     let client = GrpcClient::connect(&cluster.members[0].0, "c").await;
@@ -169,7 +169,7 @@ async fn removed_member_ends_its_connections() {
     let leader = &cluster.members[cluster.leader().await].1;
     leader.set_desired_roles(&[(4, DesiredRole::Removed)], false).await.unwrap();
     let ended = timeout(3 * TEST_TIMEOUT, telemetry.input.message()).await.unwrap();
-    assert_eq!(ended.unwrap_err().message(), "this member stops, or reaches no leader");
+    assert_eq!(ended.unwrap_err().message(), "this member is stopping, or cannot reach a leader");
     cluster.stop().await;
 }
 

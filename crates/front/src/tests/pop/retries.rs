@@ -83,7 +83,7 @@ async fn group_with_the_name_of_a_pair_neither_gets_nor_deletes_its_retries() {
     let (f, mut client) = start_with(&["a"]).await;
     fail_next(&f, &mut client).await;
     let deletion = || request_with(request::DELETE_TOPIC_IN_BROKER, &[("topic", "%RETRY%G_T")]);
-    assert!(client.call(deletion()).await.remark.unwrap().contains("retries of the group G"));
+    assert!(client.call(deletion()).await.remark.unwrap().contains("retries of the consumer group G"));
     let mut other = pull("%RETRY%G_T", 0, 0, "*");
     other.ext.set("consumerGroup", "G_T");
     assert!(client.call(other).await.body.is_empty());
@@ -156,7 +156,9 @@ async fn consumer_that_pulls_neither_shares_an_orderly_queue_nor_undoes_acknowle
     let held = client.pop(PopHeader { order: true, ..pop_of(1) }).await;
     assert_eq!(locks.lock(holder, vec![("T".into(), 0)]).await, Ok(Vec::new()));
     client.call_ok(held[0].acknowledgement()).await;
-    assert!(client.call(commit("0")).await.remark.unwrap().contains("reset the group"));
+    assert!(
+        client.call(commit("0")).await.remark.unwrap().contains("reset the offsets of the consumer group")
+    );
     f.stop().await;
 }
 

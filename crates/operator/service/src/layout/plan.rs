@@ -229,8 +229,8 @@ impl Planner<'_> {
             None => self.layout.free_slot(broker),
             Some(port) => Some(self.layout.free_slot_with_port(broker, port).ok_or_else(|| {
                 refused(format!(
-                    "the port {port} is not free for a broker group: take the first port of the setting group_ports, plus a \
-                     multiple of {PORT_STRIDE}"
+                    "the port {port} is not free for a broker group: choose the first port of the setting \
+                     group_ports, plus a multiple of {PORT_STRIDE}"
                 ))
             })?),
         };
@@ -242,8 +242,9 @@ impl Planner<'_> {
         for placed in 0..replicas {
             self.balance.add_replica(broker).ok_or_else(|| {
                 refused(format!(
-                    "{broker} needs {}, but {placed} can take a replica. Such a node is up, is no learner, has the cluster's archive, and has a \
-                     free port in its setting group_ports. Add nodes, or ask for fewer replicas",
+                    "{broker} needs {}, but {placed} can take a replica. A node can take a replica if it is \
+                     up, is not a learner, uses the cluster's archive, and has a free port in its setting \
+                     group_ports. Add nodes, or ask for fewer replicas",
                     counted(replicas.into(), "node")
                 ))
             })?;

@@ -106,9 +106,10 @@ impl LocalMember {
         let copy_time =
             |slice: &[u8]| Some(RecordView::parse(slice).ok().filter(is_copy)?.store_timestamp_ms());
         match newest.iter().find_map(|at| copy_time(&store.record_at(*at)?.into_slice())) {
-            None if newest.len() == COPIES_MAX => {
-                Err(ProblemKind::Failed.with("too many messages have its id to tell whether it was resent"))
-            }
+            None if newest.len() == COPIES_MAX => Err(ProblemKind::Failed.with(
+                "too many messages have the same id as this dead letter, so it is unknown whether it \
+                     was resent",
+            )),
             None => {
                 let query = KeyQuery::since(dead_letter, topic, id, 1);
                 let (copies, is_partial) =
@@ -203,8 +204,8 @@ impl LocalMember {
         let group = self.existing_group(&resend.group)?;
         let broker = self.broker();
         if self.state().handover.change().is_some() {
-            let reason =
-                "it is being retired, and other broker groups get its dead letters: resend them afterwards";
+            let reason = "this broker group is being retired, and other broker groups get its dead letters: \
+                resend them when the retirement has finished";
             return Err(ProblemKind::Refused.with(reason));
         }
         if group.lite().is_none() {
@@ -213,7 +214,7 @@ impl LocalMember {
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.lasting.resend_lock.lock().await;
         if !broker.replica().wait_until_visible().await {
-            return Err(ProblemKind::Unavailable.with("the broker is behind with its index"));
+            return Err(ProblemKind::Unavailable.with("the broker has not indexed its newest messages yet"));
         }
         let Copies { entries, report, bytes, .. } =
             self.on_thread(move |member| member.copy_dead_letters(&resend)).await?;

@@ -75,8 +75,10 @@ impl LocalMember {
         }
         let member = self.node.members().into_iter().find(|member| member.broker_name() == self.name());
         let heard = member.and_then(|member| member.witnessed_changes());
-        let heard =
-            heard.ok_or_else(|| ProblemKind::Unavailable.with("it has found no witness since its start"))?;
+        let heard = heard.ok_or_else(|| {
+            ProblemKind::Unavailable
+                .with("this node has not been able to confirm its users with another node since it started")
+        })?;
         Ok(if heard.concerns(revision) { heard } else { MissedUsers::default() })
     }
 
@@ -170,7 +172,7 @@ impl LocalMember {
             && self.can_follow_journal()
             && let Err(problem) = self.change_journal(JournalCommand::Follow(step.revision)).await
         {
-            tracing::debug!(%problem, "the home will repeat a change whose revision is not recorded");
+            tracing::debug!(%problem, "the first broker group will repeat a change whose revision is not recorded");
         }
         self.lasting.journal_followed.notify_waiters();
         result

@@ -40,7 +40,7 @@ impl LocalMember {
         let refused = |reason: &str| ProblemKind::Refused.with(format!("node {node} cannot lead: {reason}"));
         let members = || status.members.iter().filter(|member| member.id == node);
         if !members().any(|member| member.voter) {
-            return Err(refused("it is no voter of this broker group"));
+            return Err(refused("it is not a voter of this broker group"));
         } else if !members().any(may_lead) {
             return Err(refused(
                 "it does not answer the leader. If it has just started, try again in a few seconds",
@@ -49,7 +49,7 @@ impl LocalMember {
         self.broker().replica().group().clear_preferred_leader();
         self.server.transfer_leadership_to(node).await;
         if self.wait_for_other_leader().await != Some(node) {
-            return Err(refused("it has not taken over. Try again when it has nearly the whole log"));
+            return Err(refused("it has not taken over. Try again when it has copied nearly the whole log"));
         }
         Ok(())
     }

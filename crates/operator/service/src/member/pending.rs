@@ -170,9 +170,8 @@ impl LocalMember {
 
     pub(super) async fn cancel_delayed(&self, cancel: CancelDelayed) -> Result<Cancelled, Problem> {
         if cancel.topic.is_empty() || is_retry_queue(&cancel.topic) {
-            return Err(
-                ProblemKind::Invalid.with("name an application's topic; `offset reset` drops retries")
-            );
+            return Err(ProblemKind::Invalid
+                .with("name an application's topic; to drop retries, use `raftmq offset reset`"));
         }
         let leadership = self.leadership()?;
         if let Some(id) = cancel.id {

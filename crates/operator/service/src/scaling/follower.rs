@@ -121,8 +121,8 @@ impl Follower {
         let node = &brokers.members.node;
         match node.layout() {
             Some(layout) => layout.former_nodes.contains_key(&node.node_id).then(|| {
-                "this node was decommissioned: stop it. To let it join again, empty its directory, and start it with the \
-                 setting join_cluster instead of peers, found and group"
+                "this node was decommissioned: stop it. To let it join again, empty its directory, and \
+                 start it with the setting join_cluster instead of the settings peers, found and group"
                     .to_owned()
             }),
             None => node.joins_cluster.then(|| {

@@ -283,7 +283,7 @@ async fn repeat_on(home: &Home<'_>, leader: &LocalMember, broker: &str, end: u64
                 tracing::warn!(
                     event = "setting-differs",
                     subject = entry.subject,
-                    "a missed change is refused: {problem}"
+                    "this broker group refuses a change of the cluster that it had missed: {problem}"
                 );
             }
         }

@@ -77,8 +77,10 @@ impl Home<'_> {
             Request::RetireBroker(RetireBroker { broker, to, .. }) => {
                 let heir = to.as_ref().map_or_else(|| Ok(self.name.clone()), known)?;
                 if heir == *broker {
-                    return Err(ProblemKind::Invalid
-                        .with(format!("{broker} cannot get its own topics: name another broker group")));
+                    return Err(ProblemKind::Invalid.with(format!(
+                        "{broker} is being retired, so it cannot take over its own topics: name another \
+                             broker group"
+                    )));
                 }
                 let bequest = reshape(Aim::Bequeath { from: broker.clone(), heir }, true);
                 let leave = Reshape { id: id + 1, ..reshape(Aim::Leave(broker.clone()), true) };
@@ -103,9 +105,8 @@ impl Home<'_> {
         })?;
         let is_resize = matches!(reshape.aim, Aim::Resize { .. });
         if shapes.writable_brokers().next().is_none() {
-            return Err(
-                ProblemKind::Refused.with(format!("{topic} takes no sends: change its permission first"))
-            );
+            return Err(ProblemKind::Refused
+                .with(format!("{topic} does not accept sends: change its permission first")));
         } else if is_resize && shapes.0.values().any(|shape| shape.topic.has_priorities()) {
             return Err(ProblemKind::Refused.with(format!(
                 "the queues of {topic} are its priorities: use `raftmq topic change --queues`"

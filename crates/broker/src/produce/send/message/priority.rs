@@ -20,7 +20,9 @@ pub(super) fn queue_by_priority(topic: &Topic, send: &SendRequest<'_>) -> Result
         let own = queue_of_message(topic, &message.properties)?;
         // The answer to a batch can name only one queue.
         if *shared.get_or_insert(own) != own {
-            return Err("the messages of a batch have different priorities: send one batch for each");
+            return Err(
+                "the messages of a batch have different priorities: send one batch for each priority",
+            );
         }
     }
     Ok(shared.flatten())
@@ -31,6 +33,6 @@ fn queue_of_message(topic: &Topic, list: &str) -> Result<Option<i32>, &'static s
     let [Some(priority), None] = properties::get_each(list, [names::PRIORITY, names::SHARDING_KEY]) else {
         return Ok(None);
     };
-    let priority = priority.parse().map_err(|_| "the priority has to be a whole number from 0 on")?;
+    let priority = priority.parse().map_err(|_| "the priority has to be a whole number of 0 or more")?;
     Ok(Some(topic.queue_of_priority(priority).cast_signed()))
 }
