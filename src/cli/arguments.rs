@@ -100,18 +100,18 @@ pub(crate) enum RoleArgs {
     /// Write a manual page for each command into a directory
     #[command(hide = true)]
     ManualPages { dir: PathBuf },
-    /// Write the settings, the secret and systemd units for a group on real hosts
+    /// Write the settings, the shared secret and the systemd units for a broker group on real hosts
     Init(InitArgs),
-    /// Run a member of a broker group, and a name server if asked to
+    /// Run a node, and also a name server if --namesrv-listen is set
     Broker(SettingFlags),
-    /// Run a broker and restart it when it ends or hangs. Clients that connect meanwhile wait instead of being refused
+    /// Run a node, and restart it when it crashes or hangs. Clients that connect during a restart wait instead of being refused
     Supervise(SuperviseArgs),
     /// Run only a name server
     Namesrv(Box<NamesrvArgs>),
     /// Check, show and explain settings, or import RocketMQ's settings and users
     #[command(subcommand)]
     Config(ConfigAction),
-    /// Name clusters, and select the one that commands talk to
+    /// Save clusters under names, and select the cluster that commands connect to
     Context(ContextArgs),
     /// Check this host and its node, or write a bug report
     Doctor(DoctorArgs),
@@ -124,16 +124,16 @@ pub(crate) enum RoleArgs {
     Member(MemberArgs),
     /// List, add, change or remove users and their permissions
     User(Box<UserArgs>),
-    /// Create or renew a certificate, and the authority that signs it
+    /// Create or renew a certificate, and the certificate authority that signs it
     Cert(CertArgs),
-    /// Show the state of a member whose group has lost its majority for good, and let that member continue alone
+    /// Recover a broker group that has permanently lost its majority: examine a stopped member, and let that member continue alone
     Recover(RecoverArgs),
-    /// Move the topics of a running RocketMQ cluster to a RaftMQ group, or back, while clients go on
+    /// Move the topics of a running RocketMQ cluster to a RaftMQ broker group, or back, while the clients keep running
     #[command(subcommand)]
     Migrate(Box<MigrateAction>),
     /// Copy running broker groups to a directory or to S3-compatible storage, or update such a copy
     Backup(BackupArgs),
-    /// Make the first member of a new broker group from a backup, or get one topic back
+    /// Restore a backup as the first member of a new broker group, or restore a single topic
     Restore(RestoreArgs),
     /// Verify or print the log of a stopped member, a running member or a backup
     Log(LogArgs),
@@ -152,7 +152,7 @@ pub(crate) enum RoleArgs {
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct SuperviseArgs {
-    /// Milliseconds without a sign of life after which a broker that has served clients is killed and restarted
+    /// Kill and restart the node if it shows no sign of life for this many milliseconds. This applies once the node has served clients
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(100..))]
     pub(crate) watchdog_ms: u64,
     /// The flags of `raftmq broker`
@@ -204,6 +204,8 @@ impl SuperviseArgs {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use raftmq_raft::{FlushMode, Member};
 
     use super::*;
@@ -256,13 +258,20 @@ mod tests {
         }
     }
 
-    /// Writes a command's help as Markdown, without the flags that all commands share.
-    fn reference(command: &clap::Command, path: &str) -> String {
-        let is_own = |flag: &&clap::Arg| {
-            !["help", "version", "addr", "context", "json", "csv", "yes"].contains(&flag.get_id().as_str())
-        };
+    /// Writes a command's help as Markdown, without the common flags, which the top of the page describes.
+    /// `first_commands` maps each row to the first command that has it. Later commands refer to that command.
+    fn reference(
+        command: &clap::Command,
+        path: &str,
+        first_commands: &mut BTreeMap<String, String>,
+    ) -> String {
+        const COMMON_FLAGS: &str = "help version addr context json csv yes limit after sort dir port_offset";
+        /// A row up to this length is repeated, because a reference would be no shorter.
+        const REPEATED_ROW_BYTES_MAX: usize = 70;
+        let is_own = |flag: &&clap::Arg| !COMMON_FLAGS.split(' ').any(|id| id == flag.get_id().as_str());
+        let mut repeated: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let flags = command.get_arguments().filter(is_own).filter(|flag| !flag.is_hide_set());
-        let rows: String = flags
+        let mut rows: String = flags
             .filter_map(|flag| {
                 let values: Vec<_> = flag
                     .get_possible_values()
@@ -274,9 +283,19 @@ mod tests {
                 } else {
                     format!(" ({})", values.join(", "))
                 };
-                Some(format!("* `{flag}`{values}: {}\n", flag.get_help()?))
+                let row = format!("* `{flag}`{values}: {}\n", flag.get_help()?);
+                let first = first_commands.entry(row.clone()).or_insert_with(|| path.to_owned()).clone();
+                if first == path || row.len() <= REPEATED_ROW_BYTES_MAX {
+                    return Some(row);
+                }
+                let name = flag.get_long().map_or_else(|| format!("`{flag}`"), |long| format!("`--{long}`"));
+                repeated.entry(first).or_default().push(name);
+                None
             })
             .collect();
+        for (first, names) in repeated {
+            rows += &format!("* {}: As for `{first}`\n", names.join(", "));
+        }
         let operands: String = command.get_positionals().map(|operand| format!(" {operand}")).collect();
         let about = command.get_about().unwrap_or_else(|| panic!("{path} has no help"));
         format!(
@@ -291,7 +310,7 @@ mod tests {
             "\n## Exit status\n\n| status | meaning |\n|---|---|\n| 0 | done |\n| 1 | any other failure |\n"
                 .to_owned();
         page.extend(EXIT_STATUSES.map(|(status, _, meaning)| format!("| {status} | {meaning} |\n")));
-        page += "\n## Tasks\n\n`mqadmin` also needs `-n` with a name server, and often `-c` with the cluster. Its commands for a controller work only with RocketMQ.\n\n";
+        page += "\n## Tasks\n\n`mqadmin` also needs `-n` with a name server, and often `-c` with the cluster. The `mqadmin` commands for a controller work only with RocketMQ.\n\n";
         page += "| task | `raftmq` | `mqadmin` |\n|---|---|---|\n";
         for (task, line, mqadmin) in TASKS {
             page += &format!(
@@ -302,12 +321,13 @@ mod tests {
         page += "\n## Commands\n\n";
         let mut root = Cli::with_examples();
         root.build();
+        let mut first_commands = BTreeMap::new();
         for noun in DOCUMENTED {
             let verbs = root.find_subcommand(noun).unwrap().get_subcommands();
             for verb in verbs.filter(|verb| !verb.is_hide_set() && verb.get_name() != "help") {
                 let path = format!("{noun} {}", verb.get_name());
                 assert!(noun == "cluster" || verb.get_after_help().is_some(), "{path} has no example");
-                page += &reference(verb, &path);
+                page += &reference(verb, &path, &mut first_commands);
             }
         }
         crate::generated_pages::check_page("docs/reference/cli.md", &page);

@@ -12,7 +12,7 @@ use crate::cli::outage;
 use crate::cli::target::TargetArgs;
 
 /// These words are in the error for a topic without a route.
-const NO_ROUTE: &str = "or none of its brokers has a leader";
+const NO_ROUTE: &str = "or none of its broker groups has a leader";
 /// A command waits this long for a route, because the leader of a new group first has to register its topics with the name
 /// servers.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,7 +22,7 @@ const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The name servers through which a command finds the brokers.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NameServerArgs {
-    /// Name servers as host:port;host:port. Default: those of the cluster that `raftmq context show` names
+    /// Name servers as host:port;host:port. Default: the name servers of the cluster that `raftmq context show` prints
     #[arg(long, value_name = "LIST")]
     namesrv: Option<String>,
     #[command(flatten)]
@@ -130,8 +130,8 @@ pub(crate) fn explain(error: ClientError) -> Problem {
             // The server runs, and the reason has its own remedy.
             NameServerFault::Certificate => error.to_string(),
             NameServerFault::NoAnswer => format!(
-                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv \
-                 HOST:PORT; a secured group needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
+                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT; a \
+                 secured cluster needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
             ),
         },
         _ => crate::causes::with_causes(&error.into()),

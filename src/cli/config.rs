@@ -29,9 +29,9 @@ use crate::storage::archive_bucket;
 /// The actions of `raftmq config`.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum ConfigAction {
-    /// Check a node's settings and, if it runs, compare them with those of its groups
+    /// Check a node's settings. If the node is running, also compare its settings with the values that its broker groups use
     ///
-    /// The exit status is 0 if all is well, 1 if a group has other values, and 2 if the settings are invalid.
+    /// The exit status is 0 if all is well, 1 if a broker group uses other values, and 2 if the settings are invalid.
     Check {
         /// Print JSON
         #[arg(long)]
@@ -41,30 +41,30 @@ pub(crate) enum ConfigAction {
     },
     /// Print all settings of a node as a file, with the origin of each value
     Show(SettingFlags),
-    /// Describe one setting, or list all
+    /// Describe one setting, or list all settings
     Explain {
         /// The key or the flag of a setting, or RocketMQ's name for it
         #[arg(allow_hyphen_values = true)]
         key: Option<String>,
     },
-    /// Change a setting of running brokers, as `settings set` does
+    /// Change a setting of running broker groups, as `settings set` does
     #[command(hide = true)]
     Set(SetArgs),
-    /// Convert a broker.conf and a namesrv.conf to a raftmq.toml, or import the accounts of a plain_acl.yml into running groups
+    /// Convert a broker.conf and a namesrv.conf to a raftmq.toml, or import the accounts of a plain_acl.yml into running broker groups
     ///
-    /// Both report on each line.
+    /// The command reports what it has done with each line of the files.
     Import(ImportArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ImportArgs {
-    /// RocketMQ's files of one host: broker.conf, namesrv.conf and tls.properties; or one plain_acl.yml
+    /// The RocketMQ files of one host (broker.conf, namesrv.conf and tls.properties), or one plain_acl.yml
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// The file of settings to create
     #[arg(long, value_name = "FILE", default_value = "raftmq.toml")]
     out: PathBuf,
-    /// Only report on the files
+    /// Only print the report, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -158,13 +158,15 @@ async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
     certificate_warnings(&config.args, world).iter().try_for_each(print_line)?;
     match group_differences(config, world).await {
         Ok(differences) if differences.is_empty() => {
-            Ok(print_line("the running node's groups have the same values")?)
+            Ok(print_line("the running node's broker groups have the same values")?)
         }
         Ok(differences) => {
             differences.iter().try_for_each(print_line)?;
-            bail!("the group has other values than these settings")
+            bail!("the broker group has other values than these settings")
         }
-        Err(error) => Ok(print_line(format_args!("they are not compared with a running group: {error:#}"))?),
+        Err(error) => {
+            Ok(print_line(format_args!("they are not compared with a running broker group: {error:#}"))?)
+        }
     }
 }
 
@@ -182,7 +184,10 @@ async fn check_as_json(config: Result<Config, ConfigError>, world: &World) -> an
     let warnings: Vec<_> = overridden.chain(unknown_variables()).chain(of_certificate).collect();
     print_json(&json!({ "errors": errors, "warnings": warnings, "differences": differences }))?;
     config?;
-    ensure!(differences.is_none_or(|all| all.is_empty()), "the group has other values than these settings");
+    ensure!(
+        differences.is_none_or(|all| all.is_empty()),
+        "the broker group has other values than these settings"
+    );
     Ok(())
 }
 
@@ -241,7 +246,7 @@ async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
     let files = args.files.iter().map(|path| Ok((path.clone(), read_import(path, world)?)));
     let files = files.collect::<anyhow::Result<Vec<_>>>()?;
     if let Some((acl, text)) = files.iter().find(|(path, text)| is_acl_file(path, text)) {
-        ensure!(files.len() == 1, "import {} by itself, once the group runs", acl.display());
+        ensure!(files.len() == 1, "import {} by itself, once the broker group is running", acl.display());
         return import_users((acl, text), args.dry_run, &args.groups, world).await;
     }
     let import = Import::of_files(&files)?;
@@ -256,7 +261,7 @@ async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
     let flags = SettingFlags::of_file(args.out.clone());
     let config = Sources::read(flags, false).and_then(Sources::resolve);
     if let Err(problem) = config.and_then(|config| check_start(&config.args, world)) {
-        print_line(format_args!("a node does not start with it yet: {problem}"))?;
+        print_line(format_args!("a node cannot start with this file yet: {problem}"))?;
     }
     Ok(())
 }

@@ -24,27 +24,27 @@ pub(crate) struct ContextArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 enum ContextAction {
-    /// List the contexts. A star marks the selected one
+    /// List the contexts (saved clusters). A star marks the selected context
     List,
-    /// Show which nodes a command would talk to, and why
+    /// Show which nodes a command would connect to, and why
     Show(TargetArgs),
-    /// Save addresses under a name, with the login that the RAFTMQ_CLIENT variables have now
+    /// Save the addresses of a cluster under a name, together with the login that is now in the RAFTMQ_CLIENT variables
     #[command(alias = "create")]
     Add {
         name: String,
         /// The HTTP addresses of nodes
         #[arg(long = "addr", value_name = "HOST:PORT,...")]
         addresses: String,
-        /// The name servers for `send`, `receive` and `migrate`. Default: those that a node names
+        /// The name servers for `send`, `receive` and `migrate`. Default: ask a node
         #[arg(long, value_name = "LIST")]
         namesrv: Option<String>,
     },
-    /// Have all commands use a context, unless a flag or a variable names another cluster
+    /// Use this context for all commands, unless a flag or a variable names another cluster
     #[command(alias = "use")]
     Select { name: String },
-    /// Have commands use no context
+    /// Stop using the selected context
     Unselect,
-    /// Forget a context. Its cluster stays as it is
+    /// Delete a context. This does not change its cluster
     #[command(alias = "delete")]
     Remove { name: String },
 }

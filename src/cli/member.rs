@@ -25,16 +25,16 @@ const LEARNER_LAG_MAX: u64 = 100;
 pub(crate) struct MemberArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// Do not ask at a terminal
+    /// Do not ask for confirmation
     #[arg(long, short, global = true)]
     yes: bool,
-    /// The name of a broker group. Default: the node's first one
+    /// The name of the broker group. Default: the first broker group of the node
     #[arg(long, global = true, value_name = "NAME")]
     broker: Option<String>,
-    /// Make the change even if the remaining members could not store messages, and return before it is complete
+    /// Make the change even if the remaining members could not store messages, and do not wait until the change is complete
     #[arg(long, global = true)]
     force: bool,
-    /// Print the members as JSON, as the HTTP API answers
+    /// Print the members in the JSON format of the HTTP API
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -46,20 +46,20 @@ enum MemberAction {
     /// Show the members and how far they are behind the leader
     #[command(alias = "show")]
     List,
-    /// Add a node. It copies the log and then becomes a voter. Start it with `raftmq broker --join`
+    /// Add a node to the broker group. The node copies the log and then becomes a voter. Start the node with `raftmq broker --join`
     Add {
         node: u64,
-        /// Let the node copy the log without ever voting
+        /// Add the node as a learner, which copies the log but does not vote
         #[arg(long)]
         learner: bool,
     },
-    /// Make a learner a voter
+    /// Turn a learner into a voter
     Promote { node: u64 },
-    /// Make a voter a learner
+    /// Turn a voter into a learner
     Demote { node: u64 },
     /// Remove a node from the broker group.
     Remove { node: u64 },
-    /// Replace one node by another one. The old node leaves once the new one votes
+    /// Replace a node with a new node. The old node leaves as soon as the new node is a voter
     Replace { node: u64, by: u64 },
     /// Transfer leadership to another node
     Transfer { node: u64 },
@@ -104,7 +104,10 @@ pub(crate) async fn run(args: &MemberArgs, world: &World) -> anyhow::Result<()> 
     };
     match done.await {
         Err(_) if leaving == Some(own.node_id) => {
-            note(&format!("node {} leaves and answers no more: ask another for the members", own.node_id));
+            note(&format!(
+                "node {} is leaving and no longer answers: ask another node for the members",
+                own.node_id
+            ));
             if args.json { print_json(&json!({ "name": group.broker })) } else { Ok(()) }
         }
         done => done,

@@ -19,9 +19,10 @@ use crate::output::print_line;
 pub(crate) enum MigrateAction {
     /// Print what `start` would do, and change nothing
     Plan(PlanArgs),
-    /// Copy topics, groups and users, and send producers to the new broker. Run it again to continue
+    /// Copy topics, consumer groups and users, and direct producers to the new broker group. Run the command again to continue the
+    /// migration
     Start(PlanArgs),
-    /// Show what the old brokers still have, and what holds the migration up
+    /// Show which messages remain on the old brokers, and what the migration is waiting for
     Status {
         #[command(flatten)]
         common: CommonArgs,
@@ -29,23 +30,23 @@ pub(crate) enum MigrateAction {
         #[arg(long)]
         json: bool,
     },
-    /// Send producers back to the old brokers
+    /// Direct producers back to the old brokers
     Undo {
         #[command(flatten)]
         common: CommonArgs,
-        /// Switch at once, even if the new broker is down. Orderly consumers may get newer messages before older ones
+        /// Switch at once, even if the new broker group is down. Orderly consumers may get newer messages before older ones
         #[arg(long)]
         ignore_order: bool,
     },
-    /// End the migration once the old brokers have nothing left, and make them refuse sends
+    /// End the migration when no messages remain on the old brokers, and make the old brokers refuse sends
     Finish {
         #[command(flatten)]
         common: CommonArgs,
-        /// End it although they have messages that are not consumed
+        /// End the migration even if the old brokers still have unconsumed messages
         #[arg(long)]
         force: bool,
-        /// Copy delayed messages and dead letters to the new broker first. Run it again to continue. A
-        /// delayed message arrives twice if its old broker still runs when it is due
+        /// First copy delayed messages and dead letters to the new broker group. If the copy is interrupted, run the command again. A
+        /// delayed message arrives twice if its old broker is still running when the message is due
         #[arg(long)]
         carry: bool,
     },
@@ -58,19 +59,19 @@ pub(crate) struct CommonArgs {
     from: Option<String>,
     #[command(flatten)]
     target: TargetArgs,
-    /// The file that remembers the migration
+    /// The file that stores the state of the migration
     #[arg(long, value_name = "FILE", default_value = "migration.json")]
     record: PathBuf,
-    /// Do not wait for this consumer group, as it is out of use
+    /// Do not wait for this consumer group, because it is no longer in use
     #[arg(long, value_name = "GROUP", value_delimiter = ',')]
     ignore_group: Vec<String>,
-    /// Go on despite the problem or the unknown with this name. It holds for this command only
+    /// Continue although the problem with this name was found, or could not be ruled out. This applies only to this run of the command
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     waive: Vec<String>,
-    /// The seconds within which all clients learn of a new route. Official clients ask every 30 s, and rebalance every 20 s
+    /// The number of seconds that clients need to learn a new route. Official clients fetch routes every 30 s, and rebalance every 20 s
     #[arg(long, value_name = "SECONDS", default_value_t = 55, value_parser = clap::value_parser!(u64).range(..=86_400))]
     route_seconds: u64,
-    /// Do not ask before a change
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -80,13 +81,13 @@ pub(crate) struct CommonArgs {
 pub(crate) struct MoveArgs {
     #[command(flatten)]
     common: CommonArgs,
-    /// The broker name that gets the topics. Default: the only RaftMQ group that is not emptied
+    /// The broker name that gets the topics. Default: the only RaftMQ broker group that is not being emptied
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
     /// Move only these topics for now
     #[arg(long, value_name = "TOPIC", value_delimiter = ',')]
     topic: Vec<String>,
-    /// Do not hold orderly consumers back, which may then get newer messages before older ones
+    /// Do not make orderly consumers wait. They may then get newer messages before older ones
     #[arg(long)]
     ignore_order: bool,
     /// Do not copy users and their permissions
@@ -96,7 +97,7 @@ pub(crate) struct MoveArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PlanArgs {
-    /// The broker names to empty. Default: all but the new one
+    /// The broker names to move the topics away from. Default: all except the new broker group
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) brokers: Vec<String>,
     #[command(flatten)]

@@ -20,27 +20,27 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The reason with which a node refuses to start in a directory until its restore is complete.
 pub(crate) const UNFINISHED: &str =
     "`raftmq restore` has not finished this directory: restore into a new one";
-pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the retention \
-    of the group and of its topics, and then run `raftmq settings set expiry_paused false`. \
-    Start it only with this release or a later one, as earlier ones ignore the pause";
+pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the retention of the broker group \
+    and of its topics, and then run `raftmq settings set expiry_paused false`. Start the node only with this release or a later \
+    one, as earlier releases ignore the pause";
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct RecoverArgs {
-    /// The directory of a stopped member. For additional groups of a node it is in the subdirectory groups/
+    /// The data directory of a stopped member. For a node's additional broker groups, use groups/NAME inside the node's data directory
     #[arg(long)]
     dir: PathBuf,
-    /// Let this directory's member continue as a new group. Entries that only other members have are lost, and the directories of
-    /// the other members cannot be used any more
+    /// Let this member continue alone, as a new broker group. Log entries that only other members have are lost, and you can no longer
+    /// use the data directories of the other members
     #[arg(long)]
     force_new_quorum: bool,
-    /// Prepare this directory, which must be a copy, to be served alone and isolated from its group. Use it to read messages of
-    /// an old group's member that the new group does not have
+    /// Prepare a copy of a data directory to run alone, isolated from its broker group. Use this to read messages that an old member has
+    /// and the new broker group lacks. Never use it on the original directory
     #[arg(long, conflicts_with = "force_new_quorum", requires = "raft")]
     as_copy: bool,
-    /// Continue although the log is corrupt, and erase it from the first corrupt entry on
+    /// Continue although the log is corrupt. This erases the first corrupt entry and all later entries
     #[arg(long, requires = "force_new_quorum")]
     truncate_corrupt_log: bool,
-    /// The new address of this member for other members, if it has changed
+    /// The address at which other members will reach this member, if the address has changed
     #[arg(long, value_name = "HOST:PORT", value_parser = raft_address)]
     raft: Option<String>,
 }
@@ -57,10 +57,9 @@ pub(crate) async fn accepts_connections(address: &str, world: &World) -> bool {
 /// Tells how a new group uses the archive of its predecessor.
 pub(crate) fn archive_advice(is_copy: bool) -> &'static str {
     if is_copy {
-        "start the copy with the same --archive, and never let it take the archive over"
+        "start the copy with the same --archive, and never run `raftmq archive take-over` on the copy"
     } else {
-        "start every node with the same --archive. The old group's objects stay until you run \
-         `raftmq archive take-over`"
+        "start every node with the same --archive. The old broker group's objects stay until you run `raftmq archive take-over`"
     }
 }
 
@@ -136,7 +135,8 @@ async fn check_recovery(
     }
     if let Some(corrupt) = corrupt {
         print_line(format!(
-            "{corrupt}. Any other member can repair the log; if this node continues alone, it loses all entries after that"
+            "{corrupt}. Any other member can repair the log; if this node continues alone, it loses the corrupt entry and all \
+             later entries"
         ))?;
     }
     let address = || {
@@ -160,17 +160,17 @@ async fn check_recovery(
                 .await;
         if let Ok(Ok(Some(group))) = successor {
             bail!(
-                "node {other} at {address} has gone on already, as the group {group}. A second new group would also have the name \
-                 {broker}. Move this directory aside and have the node join that group, or stop that group \
-                 for good first. --as-copy reads a copy of this directory"
+                "node {other} at {address} has gone on already, as the broker group {group}. A second new broker group would \
+                 also have the name {broker}. Move this directory aside and let the node join that broker group, or first stop \
+                 that broker group permanently. To read a copy of this directory, use --as-copy"
             );
         }
     }
     let has_majority = reachable > voters / 2 && !(others.is_empty() && args.force_new_quorum);
     ensure!(
         !recovery.is_retired() || args.force_new_quorum && !has_majority,
-        "this directory does not start any more. To go on with it, stop the group that has its name for \
-         good, and use --force-new-quorum"
+        "this directory does not start any more. To use it again, permanently stop the broker group that now has its name, and \
+         then use --force-new-quorum"
     );
     ensure!(
         !has_majority,
@@ -179,9 +179,10 @@ async fn check_recovery(
     );
     if !args.force_new_quorum {
         bail!(
-            "{reachable} of {voters} voters are reachable, which is no majority. If the others are lost for good, use \
-             --force-new-quorum with one of the remaining directories: the one whose log ends with the highest term, and among \
-             those the one with the highest entry. Every message that others acknowledged after that entry is lost"
+            "{reachable} of {voters} voters are reachable, which is no majority. If the other voters are permanently lost, use \
+             --force-new-quorum with one of the remaining directories. Choose the directory whose log ends with the highest \
+             term. If the terms are equal, choose the directory with the highest entry. Every message that other members \
+             acknowledged after that entry is lost"
         );
     }
     ensure!(
@@ -201,23 +202,26 @@ fn force_new_group(
 ) -> anyhow::Result<()> {
     let recovery = ForcedRecovery::open(store.clone(), node, world)?.with_first_change(pause_expiry()?);
     let last = recovery.last_entry();
-    print_line(format!("if the group has an archive, {}", archive_advice(args.as_copy)))?;
+    print_line(format!("if the broker group has an archive, {}", archive_advice(args.as_copy)))?;
     if args.as_copy {
         let group = recovery.force_new_group_for_copy(address, world)?;
         print_line(format!(
-            "this copy is now the separate group {group}, with node {node} at {address} as its only member"
+            "this copy is now the separate broker group {group}, with node {node} at {address} as its only member"
         ))?;
         print_line(format!(
-            "start it with --raft {address}, --peers {node}={address} and its own name server; it ends if it meets its old group"
+            "start it with --raft {address}, --peers {node}={address} and its own name server. The copy stops if it comes into \
+             contact with its old broker group"
         ))?;
         return Ok(print_line(EXPIRY_NOTICE)?);
     }
     let group = recovery.force_new_group(address, world)?;
-    print_line(format!("every message that others acknowledged after entry {} is lost", last.index))?;
-    print_line(format!("node {node} is now the only member of the new group {group}: start it as usual"))?;
+    print_line(format!("every message that other members acknowledged after entry {} is lost", last.index))?;
+    print_line(format!(
+        "node {node} is now the only member of the new broker group {group}: start it as usual"
+    ))?;
     print_line(
-        "the other nodes return with new directories and `raftmq member add`. Move their old ones aside and \
-         keep them, as they may have messages that this one lacks",
+        "add the other nodes again with empty data directories and `raftmq member add`. Move their old directories aside and \
+         keep them, because they may have messages that this node lacks",
     )?;
     Ok(print_line(EXPIRY_NOTICE)?)
 }

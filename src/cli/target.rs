@@ -34,7 +34,7 @@ pub(crate) const DEFAULT_TRIAL_FOLDER: &str = ".cluster";
 // The flags that name a cluster.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct TargetArgs {
-    /// The HTTP addresses of nodes; the first that serves is used. Default: see `raftmq context show`
+    /// The HTTP addresses of nodes. The first node that can serve the request is used. Default: see `raftmq context show`
     #[arg(long, global = true, value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) addr: Vec<String>,
     /// Use the addresses and the login of this context
@@ -91,7 +91,9 @@ impl TargetArgs {
             let target = Target::of_context(name, None, world)?;
             let Some(addresses) = flag else { return Ok(target) };
             if !addresses.iter().all(|address| target.addresses.contains(address)) {
-                let problem = format!("--addr names a node that the context {name} lacks: give only one");
+                let problem = format!(
+                    "--addr names a node that the context {name} lacks: give only one of --addr and --context"
+                );
                 return Err(ProblemKind::Invalid.with(problem).into());
             }
             return Ok(Target { addresses, ..target });
@@ -240,14 +242,15 @@ impl Target {
         let local = cluster.members.iter().flat_map(|member| &member.listen).find(|own| is_loopback(own));
         if let Some(broker) = local.filter(|_| !cluster.is_reached_directly(&node.addr)) {
             let problem = format!(
-                "{} is a mapped port or a proxy, and its broker advertises {broker}, which may be another \
-                 cluster here: run this on the node's host, or give --namesrv alone if it is that broker",
+                "{} is a mapped port or a proxy, and its broker advertises {broker}, which may lead to another cluster from this \
+                 host. Run this command on the node's host. If that address does lead to the right broker, give only --namesrv",
                 node.addr
             );
             return Err(ProblemKind::Invalid.with(problem).into());
         }
         if named.is_none() && !cluster.is_reached_directly(&node.addr) {
-            let cause = "is a mapped port or a proxy, so the node's own addresses may not hold here";
+            let cause =
+                "is a mapped port or a proxy, so the node's own addresses may not work from this host";
             return Err(ProblemKind::Invalid.with(format!("{} {cause}: {REMEDY}", node.addr)).into());
         }
         let host = node.addr.rsplit_once(':').unwrap_or_default().0;

@@ -22,10 +22,10 @@ use crate::security::secret_file::new_password;
 pub(crate) struct GroupSelection {
     #[command(flatten)]
     target: TargetArgs,
-    /// Do not ask at a terminal
+    /// Do not ask for confirmation
     #[arg(long, short, global = true)]
     yes: bool,
-    /// Only this broker group. Default: all of the cluster
+    /// Only this broker group. Default: all broker groups
     #[arg(long, global = true, value_name = "NAME")]
     broker: Option<String>,
 }
@@ -50,7 +50,7 @@ enum UserAction {
     /// Create a user, and print its token, NAME:SECRET
     #[command(alias = "create")]
     Add(UserValues),
-    /// Change a user. Its open connections end if they lose a right that they use
+    /// Change a user. If the user loses a right, the connections that use that right are closed
     #[command(alias = "change")]
     Set {
         #[command(flatten)]
@@ -58,7 +58,7 @@ enum UserAction {
         /// Replace the secret by a random one, and print the token
         #[arg(long, conflicts_with = "secret_from_stdin")]
         new_secret: bool,
-        /// Let the user log in, or not
+        /// Whether the user may log in
         #[arg(long, value_name = "true|false")]
         enabled: Option<bool>,
         /// Remove the permissions and the denials for a resource
@@ -70,9 +70,9 @@ enum UserAction {
     Remove {
         name: String,
     },
-    /// Give all broker groups the users of one of them, and delete all other users
+    /// Copy the users of one broker group to all other broker groups, and delete all other users there
     Copy {
-        /// The broker group whose users are right
+        /// The broker group whose users are copied
         #[arg(long, value_name = "NAME")]
         from: String,
     },
@@ -81,19 +81,19 @@ enum UserAction {
 #[derive(Args, Clone, Debug)]
 struct UserValues {
     name: String,
-    /// The user's role in the admin API
+    /// The user's role in the HTTP API and the web UI
     #[arg(long, value_enum)]
     role: Option<UserRole>,
-    /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces its earlier permissions
+    /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces the user's earlier permissions for that resource
     #[arg(long, value_name = "RULE")]
     allow: Vec<String>,
-    /// Deny actions on a resource. This replaces its earlier permissions, and adds to its denials
+    /// Deny actions on a resource. This replaces the user's earlier permissions for that resource, and earlier denials stay
     #[arg(long, value_name = "RULE")]
     deny: Vec<String>,
-    /// Limit the sends and pulls on each node; 0 for any
+    /// Limit the user's sends and pulls on each node. 0 means no limit
     #[arg(long, value_name = "NUMBER")]
     requests_per_second: Option<u64>,
-    /// Limit the bytes that the user sends to and gets from each node; 0 for any
+    /// Limit the bytes that the user sends to and gets from each node. 0 means no limit
     #[arg(long, value_name = "NUMBER")]
     bytes_per_second: Option<u64>,
     /// Read the secret from the first line of standard input
@@ -123,7 +123,9 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
         UserAction::List => return list(broker, &operator).await,
         UserAction::Remove { name } => {
             if operator.is_logged_in_as(name) {
-                note("warning: this is your own login; without another owner, you then need the ACL key");
+                note(
+                    "warning: this is your own login; if no other user has the role own, you will need the ACL key to manage users",
+                );
             }
             let request = Request::from(DeleteUser { name: name.clone(), broker });
             operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;

@@ -57,7 +57,7 @@ pub(super) fn with_short_helps(root: Command, shows_all: bool) -> Command {
         };
         let help_all = Arg::new("help_all").long(&HELP_ALL[2..]).action(ArgAction::HelpShort);
         let help_all =
-            help_all.help("Print help with all settings of a broker, which this command accepts too");
+            help_all.help("Print help, including all settings of a node that this command also accepts");
         // Hidden flags would otherwise give `--help` the long layout, with three lines for each flag.
         let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).help("Print help");
         root.mut_subcommand(name, |command| {

@@ -5,8 +5,10 @@ use super::settings::{SETTINGS, Scope, Setting};
 fn scope_text(scope: Scope) -> &'static str {
     match scope {
         Scope::Node => "this node; a change applies when the node starts again",
-        Scope::Fixed => "the group; it cannot change after the group was created",
-        Scope::Group => "the group; `raftmq settings set` changes it while the group runs",
+        Scope::Fixed => "the broker group; the value cannot change after the broker group was created",
+        Scope::Group => {
+            "the broker group; `raftmq settings set` changes the value while the broker group runs"
+        }
     }
 }
 
@@ -42,13 +44,13 @@ pub(super) fn markdown() -> String {
         (Scope::Node, "Settings of a node", "A change applies when the node starts again."),
         (
             Scope::Fixed,
-            "Fixed settings of a group",
-            "All nodes need the same values. A node that is started with others refuses to run.",
+            "Fixed settings of a broker group",
+            "All nodes need the same values. A node refuses to start with other values.",
         ),
         (
             Scope::Group,
             "Settings of a group",
-            "These [can change while the group runs](#change-a-setting-of-the-group).",
+            "You can [change these settings while the broker group runs](#change-a-setting-of-a-broker-group).",
         ),
     ];
     let section = |(scope, title, introduction)| {

@@ -25,8 +25,8 @@ impl SettingFlags {
 fn flag_of(setting: &Setting) -> Arg {
     let heading = match setting.scope {
         Scope::Node => "Settings of this node",
-        Scope::Fixed => "Settings of the group that cannot change after it was created",
-        Scope::Group => "Settings of the group, for which a value of `raftmq settings set` takes precedence",
+        Scope::Fixed => "Settings of the broker group that cannot change after its creation",
+        Scope::Group => "Settings of the broker group (a value from `raftmq settings set` takes precedence)",
     };
     let help = match setting.default {
         "" | "false" => setting.meaning.to_owned(),
@@ -45,8 +45,8 @@ fn flag_of(setting: &Setting) -> Arg {
 impl clap::Args for SettingFlags {
     fn augment_args(command: Command) -> Command {
         let file = Arg::new("config").long("config").value_name("FILE").value_parser(value_parser!(PathBuf)).help(
-            "A file with settings. Flags take precedence over RAFTMQ_* variables, and these over the file. Default, unless \
-             --dir is given: raftmq.toml here or in /etc/raftmq",
+            "A file with settings. Flags override RAFTMQ_* variables, and variables override the file. Default, unless --dir is \
+             given: raftmq.toml in the current directory or in /etc/raftmq",
         );
         command.arg(file).args(SETTINGS.iter().map(flag_of))
     }

@@ -207,7 +207,7 @@ impl Config {
         }
         (self.args.archive_cache_share() < CACHE_SHARE_BYTES_MIN).then(|| {
             let cache = self.describe("archive_cache_bytes");
-            format!("{cache}: expected at least {}MiB for each group", CACHE_SHARE_BYTES_MIN >> 20)
+            format!("{cache}: expected at least {}MiB for each broker group", CACHE_SHARE_BYTES_MIN >> 20)
         })
     }
 }

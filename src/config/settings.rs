@@ -173,135 +173,147 @@ pub(crate) static SETTINGS: LazyLock<Vec<Setting>> = LazyLock::new(|| {
 #[rustfmt::skip]
 static START_SETTINGS: &[Setting] = &[
     node!("id", "NUMBER", id, |text| values::node_id(text)?)
-        .means("This node's number in its groups, from 1. Required"),
+        .means("The id of this node, 1 or higher. Required"),
     Setting::new("dir", "PATH", Scope::Node, Target::Path(|args, path| args.dir = path)).rocketmq("storePathRootDir")
         .means("The directory for all data of this node. Required"),
     node!("listen", "IP:PORT", listen, |text| listen_address(text)?).default("127.0.0.1:10911").rocketmq("listenPort")
         .means("The address to listen on for clients"),
     node!("vip", switch, vip)
-        .means("Also listen for clients two ports below `listen`. rocketmq-dashboard and Java clients up to 4.4 use this VIP port by \
-                default. If the port is taken, the node warns and runs without it"),
+        .means("Also listen for clients on the VIP port, which is the port of `listen` minus 2. rocketmq-dashboard and Java \
+                clients up to 4.4 use this port by default. If the port is taken, the node logs a warning and runs without it"),
     node!("advertise", "HOST:PORT", advertise, |text| Some(values::client_address(text)?)).rocketmq("brokerIP1")
-        .means("The address at which clients reach this node, if it is another one than `listen`. Several nodes may share it, \
+        .means("The address at which clients reach this node, if it differs from `listen`. Several nodes may share this address, \
                 for example behind a load balancer"),
     node!("raft", "IP:PORT", raft, |text| listen_address(text)?).default("127.0.0.1:10912")
         .means("The address to listen on for the other members"),
     node!("raft_advertise", "HOST:PORT", raft_advertise, |text| Some(values::client_address(text)?))
-        .means("With `join_cluster` or `join`: the address at which the other members reach this node. Without it, `raft`, or \
-                for a wildcard the IP address from which this host reaches them"),
+        .means("With `join_cluster` or `join`: the address at which the other members reach this node. The default is `raft`. If \
+                `raft` is a wildcard address, the node uses the IP address from which it reaches the other members"),
     node!("admin", "IP:PORT", admin, |text| listen_address(text)?).default("127.0.0.1:8081")
         .means("The address to listen on for HTTP: the admin API, health checks and metrics"),
     node!("namesrv_listen", "IP:PORT", namesrv_listen, |text| Some(listen_address(text)?))
         .means("Also run a name server in this process, on this address"),
     node!("namesrv", "LIST", namesrv, |text| Some(values::name_servers(text)?)).list(";").rocketmq("namesrvAddr")
-        .means("The name servers to register with, as `host:port;host:port`. Members add each other's \
-                `namesrv_listen` by themselves"),
+        .means("The name servers to register with, as `host:port;host:port`. The `namesrv_listen` addresses of the other members \
+                are added automatically"),
     node!("peers", "LIST", peers, |text| values::peers(text)?).list(",").rocketmq("dLegerPeers")
-        .means("The addresses of the group's nodes for each other, as `1=host:port,2=host:port,3=host:port`. This node uses them \
-                to find the group, whose log has the actual list of members. Required unless `join_cluster` or `join` is set"),
+        .means("The addresses at which the nodes of the broker group reach each other, as `1=host:port,2=host:port,3=host:port`. \
+                The node uses this list only to find its broker group, because the actual members are stored in the log. \
+                Required unless `join_cluster` or `join` is set"),
     node!("join_cluster", "HOST:PORT", join_cluster, |text| Some(values::host_and_port(text)?))
         .means("Join a running cluster through the HTTP port of any node. This node gets no replica until you add a broker \
                 group or rebalance the cluster"),
     node!("zone", "NAME", zone, |text| Some(values::zone(text)?))
         .means("The node's zone or rack. When the cluster places the replicas of a broker group, it chooses different zones"),
     node!("group_ports", "FIRST-LAST", group_ports, |text| Some(values::ports(text)?))
-        .means("The client ports for the broker groups that the cluster places on this node. Each broker group takes five \
-                ports, and its VIP port is two below the first of them. Without it, from 10 to 99 above the port of `listen`"),
+        .means("The range of client ports for the broker groups that the cluster places on this node. Each broker group takes \
+                five ports, and its VIP port is the first of these ports minus 2. The default is from 10 to 99 above the port \
+                of `listen`"),
     node!("join", "HOST:PORT", join, |text| Some(values::host_and_port(text)?))
-        .means("Join an existing group through the admin API of any member. The node gets the other settings from \
-                it, such as `peers`, `broker_name` and `namesrv`, and stores them in its directory"),
+        .means("Join an existing broker group through the HTTP port of any member. The node fetches settings such as `peers`, \
+                `broker_name` and `namesrv` from that member, and stores them in its directory"),
     node!("join_as_learner", switch, join_as_learner)
-        .means("With `join`: receive the log without voting, as a node at a second site does. Only the first start asks for that role"),
+        .means("With `join`: receive the log without voting, for example at a second site. This setting applies only to the \
+                first start"),
     node!("found", switch, found)
-        .means("Create the group together with the other nodes of `peers`, which need this setting too. Has no effect if this \
-                directory has data or the group exists already"),
+        .means("Bootstrap a new broker group together with the other nodes of `peers`, which need this setting too. The setting \
+                has no effect if the data directory has data or the broker group exists already"),
     node!("group", "NAME=IP:PORT", more_groups, |text| values::served_groups(text)?).list(",")
-        .means("Further groups to serve: each one's name, and the address for its clients. The flag can be repeated. A group's \
-                data is in a subdirectory of `dir`, and its clients connect to the host of `advertise`"),
+        .means("Additional broker groups to serve, each with its name and its address for clients. You can repeat the flag. The \
+                data of each broker group is in a subdirectory of `dir`, and its clients connect to the host of `advertise`"),
     Setting::new("secret_file", "PATH", Scope::Node, Target::Path(|args, path| args.secret_file = Some(path)))
         .means("A file of 16 to 1,024 bytes with the secret by which members authenticate each other. Required unless `raft` \
                 is on loopback or `no_secret` is set"),
     node!("no_secret", switch, no_secret)
-        .means("Accept connections to `raft` without authentication. Only for networks without other users"),
+        .means("Accept connections to `raft` without authentication. Use this only on a network that nobody else can access"),
     node!("tls", "disabled|permissive|enforcing", security.tls, |text| Some(parse_tls_mode(text)?)).rocketmq("tls.server.mode")
-        .means("The connections that use TLS, on all ports: none, those of peers that can, or all. Without it, permissive if \
-                there is a certificate; if there is none, the client and HTTP ports accept TLS with a self-signed one"),
+        .means("Whether the ports refuse, allow or require TLS. With a certificate, the default is permissive. Without a \
+                certificate, the client and HTTP ports accept TLS with a self-signed certificate"),
     Setting::new("tls_cert_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_cert_file = Some(path))).rocketmq("tls.server.certPath")
-        .means("This node's certificate in PEM format, followed by any intermediate ones. It is read again when it changes"),
+        .means("This node's certificate in PEM format, followed by any intermediate certificates. The node reads the file again \
+                when it changes"),
     Setting::new("tls_key_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_key_file = Some(path))).rocketmq("tls.server.keyPath")
         .means("The certificate's private key in PEM format, without a password"),
     Setting::new("tls_ca_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_ca_file = Some(path))).rocketmq("tls.server.trustCertPath")
-        .means("The certificates of the authorities that sign those of nodes and clients"),
+        .means("The certificates of the certificate authorities that sign the certificates of nodes and clients"),
     node!("tls_client_auth", "none|optional|require", security.tls_client_auth, |text| parse_client_auth(text)?).default("none")
         .rocketmq("tls.server.need.client.auth")
-        .means("Ask clients and operators for certificates. Members always present theirs"),
+        .means("Whether clients and operators must present a certificate. Members always present a certificate"),
     node!("acl", switch, security.acl).rocketmq("aclEnable")
         .means("Check the signature and the permission of every request, and require a login for HTTP"),
     Setting::new("acl_key_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.acl_key_file = Some(path)))
-        .means("A file of 16 to 1,024 random bytes, the same on all nodes and name servers. It encrypts the users' secrets, \
-                and whoever has it may do everything"),
+        .means("A file of 16 to 1,024 random bytes, which must be the same on all nodes and name servers. This key encrypts the \
+                users' secrets. Anyone who has the key has all rights"),
     Setting::new("initial_acl_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.initial_acl_file = Some(path)))
         .means("A `plain_acl.yml` with the first users of a cluster. A broker group that is added later copies the current users instead"),
     node!("admin_hosts", "NAME,...", admin_hosts, |text| text.split(',').map(|name| name.trim().to_lowercase()).collect()).list(",")
-        .means("Further host names under which the HTTP port answers while access control is off"),
+        .means("Additional host names under which the HTTP port answers while access control is off"),
     node!("admin_trust_loopback", switch, security.admin_trust_loopback)
         .means("Give HTTP requests from this machine all rights without a login"),
     node!("trust_stored_users", switch, security.trust_stored_users)
-        .means("After a start, accept the stored users even if the first broker group has no leader that can tell which of them were revoked"),
+        .means("After a start, accept the users that are stored on this node, even if the first broker group has no leader to \
+                confirm them. Revoked users may then be able to log in"),
     Setting::new("audit_dir", "PATH", Scope::Node, Target::Path(|args, path| args.security.audit_dir = Some(path)))
-        .means("The directory for the audit log. Without it, `audit` in `dir`"),
+        .means("The directory for the audit log. The default is `audit` in `dir`"),
     node!("max_connections", "NUMBER", security.max_connections, |text| number(text, 1..=10_000_000)? as usize).default("20000")
-        .means("The largest number of client connections, for the broker and for the name server each. \
-                Addresses with few connections may use a reserve beyond it"),
+        .means("The largest number of client connections. The broker and the name server each have this limit. Addresses with \
+                few connections may use a reserve beyond the limit"),
     node!("max_connections_per_address", "NUMBER", security.max_connections_per_address, |text| number(text, 0..=10_000_000)? as usize)
         .default("0")
-        .means("The largest number of those connections from one IP address; 0 for any"),
+        .means("The largest number of client connections from one IP address. 0 means no limit"),
     node!("proxy_protocol_from", "LIST", security.proxy_protocol_from, |text| AddressPattern::parse_list(text)
             .map_err(|_| "addresses such as 10.0.0.9 or 10.0.0.0/24")?).list(",")
-        .means("The proxies that may name their clients with the PROXY protocol, on all ports but `raft`. \
-                Each has to send the header on every connection, or its clients could send their own"),
+        .means("The proxies that may pass on a client's address with the PROXY protocol, on all ports except `raft`. Each proxy \
+                must send the header on every connection, because otherwise its clients could forge a header"),
     node!("flush", "sync|async", flush, |text| choice(text, [("sync", FlushMode::Sync), ("async", FlushMode::Async)])?)
         .default("sync").rocketmq("flushDiskType")
-        .means("The place to which a majority of members must have written a message before it is acknowledged: the disk, or \
-                the page cache"),
+        .means("When a send is acknowledged. With sync, a majority of the members has the message on disk. With async, a \
+                majority has the message in the page cache"),
     node!("disk_reserve", "SIZE", disk_reserve, |text| Some(size(text)?))
-        .means("Disk space to keep free. With less, messages are refused until there is space again. Without it, 256MiB or a \
-                16th of a small disk"),
+        .means("The disk space to keep free. While less space is free, new messages are refused. The default is 256MiB, or a \
+                16th of the disk if the disk is small"),
     Setting::new("archive", "URL", Scope::Node, Target::Place(|args, place| args.archive = Some(place)))
-        .means("Keep old messages in `s3://BUCKET/PREFIX` or at the `https://` address of a bucket, with the login in the variables `AWS_...`, or in \
-                a directory that all members share. It has to exist, and all nodes need the same"),
+        .means("The location that keeps old messages: `s3://BUCKET/PREFIX`, the `https://` address of a bucket, or a directory \
+                that all members share. The login for a bucket comes from the `AWS_...` variables. The location must exist, and \
+                must be the same on all nodes"),
     node!("archive_cache_bytes", "SIZE", archive_cache_bytes, |text| values::archive_cache_size(text)?)
         .default("256MiB")
-        .means("The memory for reading the archive, at least 32MiB. The node's groups get equal shares"),
+        .means("The memory for reading the archive, at least 32MiB. The node's broker groups get equal shares"),
     node!("never_lead", switch, never_lead)
-        .means("Vote and store the log, but let only other members lead"),
+        .means("Vote and store the log, but never become the leader"),
     node!("preferred", switch, preferred)
-        .means("Lead the group whenever this node has been running for a while. With several groups, each already has such a node"),
+        .means("Make this node the leader whenever it has been running for a while. If there are several broker groups, each \
+                broker group already has a preferred node"),
     node!("heartbeat_ms", "MS", heartbeat_ms, |text| number(text, 1..=30_000)?).default("50")
         .means("The time between a leader's heartbeats"),
     node!("election_ms", "MIN-MAX", election_ms, |text| values::range(text)?).default("200-300")
-        .means("The election timeout in ms. A leader that is silent for the larger number is replaced, after a random delay of \
-                up to the difference. It has to exceed a round trip between members plus some heartbeats; slow disks do not matter"),
+        .means("The election timeout in ms. If the leader is silent for MAX ms, an election starts after a random delay of up to \
+                MAX minus MIN. The timeout must exceed a round trip between members plus a few heartbeats. Slow disks do not \
+                need a longer timeout"),
     node!("drain", "SECONDS", drain, |text| number(text, 0..=COUNT_MAX)?).default("40")
-        .means("The longest time that a stopping node serves clients with old routes, which they renew every 30 s. It ends \
-                sooner when none are left, and at once on a second signal"),
+        .means("The longest time for which a stopping node keeps serving clients that have an old route. Clients renew their \
+                routes every 30 s. The node stops sooner when no such client is left, and at once on a second signal"),
     node!("auto_finish_upgrade", switch, auto_finish_upgrade)
-        .means("As the leader, finish an upgrade as soon as all members run the new release, which rules out a rollback"),
+        .means("Let this node, when it leads, finish an upgrade as soon as all members run the new release. You cannot roll back \
+                afterwards"),
     node!("message_delay_level", "LIST", message_delay_level, |text| DelayLevels::parse(text)
             .map_err(|_| "1 to 64 durations in s, m, h or d, separated by spaces, such as \"1s 30s 5m\"")?)
         .list(" ").default(DEFAULT_LEVELS).rocketmq("messageDelayLevel")
-        .means("The durations of the delay levels, in s, m, h or d. All nodes need the same"),
+        .means("The durations of the delay levels, in s, m, h or d. All nodes need the same list"),
     node!("dedup_window_ms", "MS", dedup.span, |text| Duration::from_millis(number(text, 0..=u64::MAX)?)).default("120000")
-        .means("The time for which the unique keys of messages are remembered, so that a retried send is stored once. With 0 \
+        .means("How long the broker remembers the unique keys of messages, so that a retried send is stored only once. With 0, \
                 every retry is stored"),
     node!("dedup_window_keys", "PRODUCERS", dedup.producers, |text| number(text, 0..=u64::MAX)? as usize).default("20000")
-        .means("The number of producer processes whose latest keys are remembered, which takes 600 bytes each"),
+        .means("The number of producer processes whose latest unique keys the broker remembers. Each producer process takes 600 \
+                bytes"),
     node!("threads", "NUMBER", threads, |text| Some(number(text, 1..=256)? as u16))
-        .means("Threads that serve the network. Without it, 1 on machines with up to two processors, otherwise one per processor"),
+        .means("The number of threads that serve the network. The default is one thread per processor, or one thread in total on \
+                a machine with two processors"),
     node!("log", "FILTER", log_filter, |text| logging::check_filter(text).map(|()| text.to_owned())?).default(logging::DEFAULT_FILTER)
-        .means("The least important level that is logged, for all crates or by crate, such as `warn` or `info,raftmq_raft=debug`"),
+        .means("The lowest level that is logged, for the whole program or for each Rust crate, such as `warn` or \
+                `info,raftmq_raft=debug`"),
     node!("log_format", "text|json", log_format, |text| LogFormat::parse(text)?).default("text")
-        .means("The form of log lines"),
+        .means("The format of log lines"),
     node!("histogram_topics", "LIST", histogram_topics, |text| values::topics(text)?).list(",")
         .means("Topics that get histograms of their own in the metrics, separated by commas"),
     node!("client_metrics_collector", "HOST:PORT", client_metrics_collector, |text| Some(values::host_and_port(text)?))
@@ -310,7 +322,7 @@ static START_SETTINGS: &[Setting] = &[
     node!("cluster", "NAME", cluster, |text| values::name(text)?).fixed().default("DefaultCluster").rocketmq("brokerClusterName")
         .means("The cluster's name"),
     node!("broker_name", "NAME", broker_name, |text| values::name(text)?).fixed().default("broker-a").rocketmq("brokerName")
-        .means("The group's name for clients"),
+        .means("The name of the broker group, as clients see it"),
     node!("segment_size", "SIZE", segment_size, |text| values::segment_size(text)?).fixed().default("1GiB")
         .rocketmq("mappedFileSizeCommitLog")
         .means("The size of a log segment. Old messages are deleted in whole segments"),

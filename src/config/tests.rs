@@ -272,7 +272,7 @@ fn archive_is_a_bucket_or_a_directory_outside_the_data() {
         ("s3:/old", "", "s3://BUCKET/PREFIX"),
         ("s3://host:9000/old", "", "s3://BUCKET/PREFIX"),
         ("old", "--archive-cache-bytes 31MiB", "at least 32MiB"),
-        ("old", "--archive-cache-bytes 32MiB --group b=127.0.0.1:1,c=127.0.0.1:2", "for each group"),
+        ("old", "--archive-cache-bytes 32MiB --group b=127.0.0.1:1,c=127.0.0.1:2", "for each broker group"),
     ] {
         let error = resolve(format!("{REQUIRED}archive = {archive:?}"), &[], flags).unwrap_err();
         assert!(error.contains(expected), "{archive}: {error}");

@@ -33,24 +33,25 @@ const ATTEMPTS: usize = 3;
 const WRITES_AT_ONCE: usize = 3;
 /// This many parts of an earlier backup are checked at the same time.
 const CHECKS_AT_ONCE: usize = 32;
-const TOO_SLOW_REMEDY: &str = "leave out --rate, or use a faster place";
-const ARCHIVE_NOTICE: &str = "the backup has the local log and the list of archived objects, but not these \
-    objects: a restored node needs the same --archive";
+const TOO_SLOW_REMEDY: &str = "leave out --rate, or use a faster backup location";
+const ARCHIVE_NOTICE: &str = "the backup has the local log and the list of archived objects, but not the archived objects \
+    themselves, so a restored node needs the same --archive";
 /// A backup waits this long for an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BackupArgs {
-    /// A directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix. If it has a backup of the same group, only what is new is copied
+    /// The location of the backup: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix. If the location
+    /// has a backup of the same broker group, only the new data is copied
     #[arg(value_name = "PLACE")]
     place: String,
     #[command(flatten)]
     target: TargetArgs,
-    /// One of the node's broker groups. Default: all of them
+    /// Back up only this broker group. Default: all broker groups of the node
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
-    /// The most bytes a second; 0 is no limit
+    /// Copy at most this many bytes per second. 0 means no limit
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = |text: &str| size(text).map_err(|expected| format!("expected {expected}")))]
     rate: u64,
 }
@@ -225,9 +226,9 @@ async fn back_up(
         manifest.parts.last().map(|last| format!(", up to entry {}", last.last_entry)).unwrap_or_default();
     ensure!(
         has_leader,
-        "no leader has answered, so the backup may lack acknowledged messages. Check that {} reaches its \
-         group, and that this host reaches the admin APIs of the voters; behind a mapped port, name the \
-         leader. The rest is saved: {size}{last}",
+        "no leader has answered, so the backup may lack acknowledged messages. Check that {} reaches its broker group, and that \
+         this host reaches the admin APIs of the voters. If you connect through a mapped port, give the leader's address. The \
+         rest is saved: {size}{last}",
         client.addr
     );
     print_line(format_args!("{name}: the backup in {} is complete: {size}{last}", location.name()))?;
@@ -249,11 +250,12 @@ async fn back_up(
 
 /// Returns a manifest with the files of earlier runs that a backup of `log` can keep.
 async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Result<Manifest> {
-    let group_id = log.group_id.clone().context("this member is not in a group yet")?;
+    let group_id = log.group_id.clone().context("this member is not in a broker group yet")?;
     let complete = Manifest::read(location, COMPLETE_FILE).await?;
     if let Some(other) = complete.as_ref().filter(|complete| complete.group_id != group_id) {
         bail!(
-            "{} has a backup of the group {}, and this is {group_id}. A restored or recovered group is a new one: give it another place",
+            "{} has a backup of the broker group {}, but this broker group has the id {group_id}. A restored or recovered broker \
+             group gets a new id and needs a new backup, so give it another place",
             location.name(),
             other.group_id
         );
@@ -309,7 +311,9 @@ async fn finish(location: &Location, manifest: &Manifest) -> anyhow::Result<()> 
     manifest.write(location, COMPLETE_FILE).await?;
     if files.keys().any(|file| manifest.has_outlived(file)) {
         let name = &manifest.broker_name;
-        print_line(format_args!("{name}: the segments that the group has deleted leave the backup too"))?;
+        print_line(format_args!(
+            "{name}: the segments that the broker group has deleted are deleted from the backup too"
+        ))?;
     }
     for file in files.keys().filter(|file| manifest.has_outlived(file) || *file == UNFINISHED_FILE) {
         location.remove(file).await?;

@@ -27,25 +27,28 @@ const REVOCATION_NOTICE: &str = "if you restore the whole cluster, the users and
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {
-    /// The place that `raftmq backup` was given: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix
+    /// The location of the backup, as you gave it to `raftmq backup`: a directory, s3://BUCKET/PREFIX, or the https:// address of a
+    /// bucket with a prefix
     #[arg(value_name = "PLACE")]
     place: String,
-    /// The data directory to create. For additional groups of a node it is groups/NAME in the node's directory
+    /// The data directory to create. For a node's additional broker groups, use groups/NAME inside the node's data directory
     #[arg(long, required_unless_present = "topic")]
     dir: Option<PathBuf>,
-    /// The number of the node that gets the directory
+    /// The id of the node that will use the directory
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     id: u16,
-    /// The address of that node for other members. Default: the one that it had in the old group
+    /// The address at which other members will reach that node. Default: the node's address in the old broker group
     #[arg(long, value_name = "HOST:PORT", value_parser = raft_address)]
     raft: Option<String>,
-    /// The broker name of the group to restore, if the backup has several
+    /// The name of the broker group to restore, if the backup contains several
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
-    /// Leave out this entry and all later ones, such as the deletion of a topic. `raftmq log entries` lists them
+    /// Leave out this log entry and all later entries, for example to undo the deletion of a topic. `raftmq log entries` lists the
+    /// entries
     #[arg(long, value_name = "INDEX", value_parser = clap::value_parser!(u64).range(1..))]
     before_entry: Option<u64>,
-    /// Make a copy that is served beside the old group, with addresses and a name server of its own, and never replaces that group
+    /// Make a separate copy that runs beside the old broker group and never replaces it. The copy needs its own addresses and its own
+    /// name server
     #[arg(long, requires = "raft")]
     as_copy: bool,
     #[command(flatten)]
@@ -65,13 +68,13 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     let dir = path.display();
     let (manifest, extent, snapshot) = (backup.manifest.clone(), backup.extent(), backup.snapshot().await?);
     let frames = Frames::new(backup, extent)?;
-    let old_group: GroupId = manifest.group_id.parse().context("read the group's id in the backup")?;
+    let old_group: GroupId = manifest.group_id.parse().context("read the broker group's id in the backup")?;
     let old_address = manifest.nodes.iter().find(|(id, _)| *id == node).map(|(_, address)| address.clone());
     let address = args
         .raft
         .clone()
         .or(old_address)
-        .with_context(|| format!("the old group had no node {node}: set --raft HOST:PORT"))?;
+        .with_context(|| format!("the old broker group had no node {node}: set --raft HOST:PORT"))?;
     check_last_entry(args.before_entry, &manifest, snapshot.as_ref())?;
     check_directory(args, path, &manifest, world)?;
     if !args.as_copy {
@@ -105,12 +108,14 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
         print_line(format_args!("older messages are in the archive: {}", archive_advice(args.as_copy)))?;
         if args.before_entry.is_some() && snapshot.is_some() {
             print_line(
-                "segments before the backup's log are left out if they were archived after that entry",
+                "archived segments that are older than the backup's log are left out if they were archived after that entry",
             )?;
         }
     }
     let archive = if has_archive { " --archive <URL>" } else { "" };
-    print_line(format_args!("node {node} is the only member of the new group {group}. Start it with:"))?;
+    print_line(format_args!(
+        "node {node} is the only member of the new broker group {group}. Start it with:"
+    ))?;
     Ok(print_line(format_args!(
         "  --id {node} --dir {dir} --raft {address} --peers {node}={address} --cluster {cluster} \
          --broker-name {name} --segment-size {segment_bytes}{archive}"
@@ -161,9 +166,9 @@ async fn check_old_group_is_gone(manifest: &Manifest, world: &World) -> anyhow::
         join_all(manifest.nodes.iter().map(|(_, address)| accepts_connections(address, world))).await;
     match manifest.nodes.iter().zip(answers).find(|(_, answers)| *answers) {
         Some(((node, address), _)) => bail!(
-            "node {node} of the old group answers at {address}, or an earlier restore does. Stop it for \
-             good; if it has its data, `raftmq recover` loses less than a backup. \
-             To read the backup while the group runs, add --as-copy"
+            "node {node} of the old group answers at {address}, or a node from an earlier restore does. Stop that node \
+             permanently. If the node still has its data, `raftmq recover` loses fewer messages than a backup. To read the \
+             backup while the old broker group is running, add --as-copy"
         ),
         None => Ok(()),
     }

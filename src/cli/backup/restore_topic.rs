@@ -38,18 +38,19 @@ const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct TopicArgs {
-    /// Send only this topic to the running group, with its settings, its queues and their order
+    /// Restore only this topic, by sending its messages to the running broker group. The topic keeps its settings, its queues and the
+    /// order of its messages
     #[arg(long, conflicts_with_all = ["dir", "id", "raft", "as_copy"])]
     topic: Option<String>,
-    /// With --topic: the name that the topic gets. Default: its old one
+    /// With --topic: restore the topic under this name. Default: its old name
     #[arg(long, value_name = "TOPIC", conflicts_with = "dir")]
     into: Option<String>,
-    /// With --topic: store all messages behind those that the topic has now
+    /// With --topic: store all restored messages after the messages that the topic has now
     #[arg(long, conflicts_with = "dir")]
     append: bool,
     #[command(flatten)]
     target: TargetArgs,
-    /// With --topic: name servers as host:port;host:port. Default: those of that member
+    /// With --topic: name servers as host:port;host:port. Default: the name servers of the node that the command connects to
     #[arg(long, value_name = "LIST", conflicts_with = "dir")]
     namesrv: Option<String>,
 }
@@ -101,7 +102,8 @@ pub(super) async fn run(
         let sent = AtomicU64::new(skipped);
         let progress =
             || format!("{} of {} messages are restored", sent.load(Ordering::Relaxed), incarnation.messages);
-        let remedy = if args.append { "another run appends all again" } else { "another run continues" };
+        let remedy =
+            if args.append { "another run appends all messages again" } else { "another run continues" };
         let sending = Box::pin(target.send_all(messages()?, restored, &sent));
         with_progress(sending, progress).await.with_context(|| format!("{}, and {remedy}", progress()))?;
     }
@@ -127,7 +129,7 @@ impl Target {
         let world = target.world;
         let service = RemoteService::new(world.network.clone(), target.addresses);
         let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });
-        client.cluster_info().await.context("name the group's name servers with --namesrv")?;
+        client.cluster_info().await.context("name the broker group's name servers with --namesrv")?;
         let consumer = PullConsumer::new(client.clone(), "TOOLS_CONSUMER")?;
         Ok(Self { service, client, consumer, broker: broker.to_owned(), topic })
     }
@@ -214,8 +216,9 @@ impl Target {
         }
         ensure!(
             unchecked.is_empty(),
-            "{} has other messages: from producers, delayed ones that fell due after the deletion, or ones \
-             that have expired. Restore --into another topic, or store all behind them with --append",
+            "{} has other messages than the backup: producers have sent new messages, delayed messages became due after the \
+             deletion, or messages have expired. Restore --into another topic, or add --append to store the backup's messages \
+             after the existing messages",
             self.topic
         );
         Ok(counts)
@@ -268,7 +271,8 @@ impl Target {
                     {
                         ensure!(
                             !self.has_at(&old, expected).await?,
-                            "a second run restores this topic, and queue {id} has a duplicate: let it end"
+                            "a second run restores this topic at the same time, and queue {id} has a duplicate: wait until that \
+                                run ends"
                         );
                         tracing::warn!("queue {id} has got other messages between the restored ones");
                     }

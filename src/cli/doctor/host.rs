@@ -196,7 +196,7 @@ fn judge_syncs(dir: &Path, times: io::Result<Vec<Duration>>) -> Finding {
     if median > SYNC_TIME_ADVISED {
         return Finding::warning(
             "disk sync",
-            format_args!("{text}, and each send waits for one: use a faster disk"),
+            format_args!("{text}, and each send waits for a sync: use a faster disk"),
         );
     }
     Finding::ok("disk sync", text)

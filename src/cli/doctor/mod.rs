@@ -30,7 +30,7 @@ use finding::{Finding, Verdict};
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "The exit status is 1 if a check fails, and 0 if there are only warnings.")]
 pub(crate) struct DoctorArgs {
-    /// Also write a bug report, with settings, states, logs and metrics, but no secret and no message
+    /// Also write a bug report with settings, states, logs and metrics. The report contains no secrets and no messages
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "raftmq-report.tar.gz")]
     report: Option<PathBuf>,
     /// Add the end of this log file to the report
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: &DoctorArgs, world: &World) -> anyhow::Result<()> 
     }
     if let Some(path) = args.report.as_ref().filter(|_| !args.json) {
         print_line(format_args!(
-            "\nwrote {}; it names your hosts, topics and groups, so read it before you share it",
+            "\nwrote {}; it names your hosts, topics and consumer groups, so read it before you share it",
             path.display()
         ))?;
     }

@@ -101,8 +101,11 @@ async fn archive(args: &BrokerArgs, states: &[ClusterResponse], world: &World) -
     };
     let mut findings = Vec::new();
     for (broker_name, group_id) in groups {
-        let owner =
-            if group_id.is_some() { "no other group owns it" } else { "a running node checks its owner" };
+        let owner = if group_id.is_some() {
+            "no other broker group owns it"
+        } else {
+            "a running node checks its owner"
+        };
         let success = format!("{}/{broker_name} allows all requests; {owner}", bucket.name());
         let owner_key = format!("{broker_name}/owner");
         let is_running = group_id.is_some();
@@ -139,7 +142,7 @@ async fn foreign_address(args: &BrokerArgs, world: &World) -> Option<Finding> {
     let error = world.network.listen((resolved.ip(), 0).into()).err()?;
     let text = format!(
         "these are the settings of node {} at {address}, which is no address of this host. If the folders of two hosts were \
-         swapped, install the folder that `raftmq init` wrote for this host. Behind NAT, this is no fault",
+         swapped, install the folder that `raftmq init` wrote for this host. If the host is behind NAT, you can ignore this",
         args.id
     );
     (error.kind() == std::io::ErrorKind::AddrNotAvailable).then(|| Finding::warning("host", text))
@@ -164,8 +167,8 @@ fn ports(args: &BrokerArgs, world: &World) -> Vec<Finding> {
         (_, Some(occupant)) => Finding::failure(
             "port",
             format_args!(
-                "{address} is in use by {occupant}: stop that, or choose another port. If it is this node, \
-                 name its settings with --config"
+                "{address} is in use by {occupant}: stop that program, or choose another port. If it is this node, name its \
+                 settings with --config"
             ),
         ),
         (Err(error), None) => Finding::failure(
@@ -250,7 +253,10 @@ fn judge_member(state: &ClusterResponse) -> Vec<Finding> {
         {
             findings.push(Finding::warning(
                 "clock",
-                format_args!("that of node {} differs by {ms} ms: synchronize both", member.id),
+                format_args!(
+                    "the clock of node {} differs by {ms} ms: synchronize the clocks of the hosts",
+                    member.id
+                ),
             ));
         }
     }

@@ -38,14 +38,13 @@ pub(super) fn settings(plan: &Plan, id: u64, join: Option<Join<'_>>) -> String {
     let admin_advice = match plan.secure {
         true => "",
         false => {
-            "# This port changes the group without a password: admit only operators, monitoring and the \
-             other nodes.\n"
+            "# This port changes the broker group without a password: admit only operators, monitoring and the other nodes.\n"
         }
     };
     let group = match join {
         Some(Join { setting, host: member }) => format!(
             "raft_advertise = \"{host}:10912\"\n\n\
-             # The first start asks this node for the group's settings. Any running node will do.\n\
+             # The first start asks this node for the broker group's settings. Any running node will do.\n\
              {setting} = \"{member}:8081\"\n"
         ),
         None => format!(
@@ -73,7 +72,7 @@ pub(super) fn settings(plan: &Plan, id: u64, join: Option<Join<'_>>) -> String {
          # rocketmq-dashboard and Java clients up to 4.4 also use port 10909.\n\
          vip = true\n\
          {access}\n\
-         # Settings of the group, such as this one, apply when it is created.\n\
+         # Settings of the broker group, such as this one, apply when it is created.\n\
          # Afterwards `raftmq settings set` changes them.\n\
          # retention_hours = 72\n"
     )

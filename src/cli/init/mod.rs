@@ -27,14 +27,14 @@ const NEW_GROUP_FLAGS: [&str; 8] =
     ["hosts", "cluster", "broker_name", "secure", "balancer", "balancer_source", "floating", "interface"];
 
 #[derive(clap::Args, Clone, Debug)]
-#[command(after_help = "One address for the group is recommended: without it, a lost host can stop sends \
-    for 30 s or more.\n\nExamples:\n  \
+#[command(after_help = "A load balancer (--balancer) or a virtual IP (--floating) is recommended.\n\
+    Without one, a lost host can stop sends for 30 s or more.\n\nExamples:\n  \
     raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --balancer 10.0.0.100\n  \
     raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --floating 10.0.0.100 --interface eth0\n  \
     raftmq init --add 10.0.0.4 --replace 10.0.0.2")]
 pub(crate) struct InitArgs {
-    /// The name or IP address of each host, by which clients and the other hosts reach it. Three hosts survive the loss of one,
-    /// and five the loss of two
+    /// The name or IP address at which clients and the other hosts reach each host. Three hosts survive the loss of one host, and five
+    /// hosts survive the loss of two
     #[arg(required_unless_present = "add")]
     #[arg(value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
@@ -44,38 +44,38 @@ pub(crate) struct InitArgs {
     /// The cluster's name
     #[arg(long, value_name = "NAME", default_value = "DefaultCluster", value_parser = parse_name)]
     cluster: String,
-    /// The group's name for clients
+    /// The name of the broker group, as clients see it
     #[arg(long, value_name = "NAME", default_value = "broker-a", value_parser = parse_name)]
     broker_name: String,
     /// Turn on TLS and access control: create certificates, an administrator and a client account
     #[arg(long)]
     secure: bool,
-    /// Clients reach the group through a load balancer at this name or IP address. Writes HAProxy's file
+    /// Let clients connect through a load balancer at this name or IP address, and write a configuration for HAProxy
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     #[arg(conflicts_with_all = ["floating", "interface"])]
     balancer: Option<String>,
-    /// The addresses from which balancers connect to the nodes, and may name the real client with the PROXY
-    /// protocol. Default: that of --balancer, if it is an IP address
+    /// The addresses from which load balancers connect to the nodes. These addresses may pass on a client's real address with the PROXY
+    /// protocol. Default: the value of --balancer, if that is an IP address
     #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = parse_ip)]
     #[arg(requires = "balancer", conflicts_with = "floating")]
     balancer_source: Vec<IpAddr>,
-    /// Clients reach the group at this free address of the hosts' subnet, which moves between them. Writes
-    /// keepalived's files
+    /// Let clients connect to this virtual IP, and write a configuration for keepalived. The virtual IP moves between the hosts, and must
+    /// be a free address in their subnet
     #[arg(long, value_name = "IP", value_parser = parse_ip, requires = "interface")]
     floating: Option<IpAddr>,
-    /// The hosts' network interface in that subnet
+    /// The hosts' network interface in the subnet of the virtual IP
     #[arg(long, value_name = "NAME", value_parser = parse_name, requires = "floating")]
     interface: Option<String>,
-    /// Add this host to the group that is in --out already
+    /// Add this host to the broker group whose files are already in --out
     #[arg(long, value_name = "HOST", value_parser = parse_host, conflicts_with_all = NEW_GROUP_FLAGS)]
     add: Option<String>,
-    /// The added host takes the place of this one
+    /// The old host that the added host replaces
     #[arg(long, value_name = "HOST", value_parser = parse_host, requires = "add", conflicts_with = "hosts")]
     replace: Option<String>,
-    /// The added host joins the cluster without a replica, instead of becoming a voter of the first broker group
+    /// Let the added host join the cluster without a replica, instead of making it a voter of the first broker group
     #[arg(long, requires = "add", conflicts_with_all = ["hosts", "replace"])]
     join_cluster: bool,
-    /// The number of the added node. Default: the next one that `init` has not used
+    /// The id of the added node. Default: the next id that `init` has not used
     #[arg(long, value_name = "NUMBER", requires = "add", conflicts_with = "hosts")]
     id: Option<NonZeroU16>,
 }
@@ -141,8 +141,8 @@ fn create_group(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
     let is_used = fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(
         !is_used,
-        "{} is not empty, and may hold the secret of a running group: choose another directory with --out, \
-         or add a host with --add",
+        "{} is not empty, and may hold the secret of a running broker group: choose another directory with --out, or add a host \
+         with --add",
         out.display()
     );
     let secret = new_secret()?;
@@ -159,14 +159,14 @@ fn create_group(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
     }
     write_group(&plan, out)?;
     if plan.hosts.len() < 3 {
-        text += "\nA group of fewer than three hosts stops when it loses any of them.\n";
+        text += "\nA broker group of fewer than three hosts stops when it loses any of them.\n";
     }
     if let Some(secrets) = &secrets {
         text += &format!("{} is for you: it has the key that renews certificates\n", folder.path.display());
         text += &folder.client_settings(secrets);
     }
     Ok(format!(
-        "{text}\nCopy each folder to its host, {}{}\nThe group is created once all hosts run. {}",
+        "{text}\nCopy each folder to its host, {}{}\nThe broker group is created once all hosts run. {}",
         steps::start_node(&plan, &node_dir(out, 1)),
         steps::start_address(&plan, out, false),
         steps::configure_clients(&plan)
@@ -181,14 +181,14 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
     ensure!(last_id < id && id <= u16::MAX.into(), "--id needs a number above {last_id}, and up to 65535");
     ensure!(
         !args.join_cluster || !matches!(plan.address, Some(SharedAddress::Floating { .. })),
-        "a floating address leads to one node, which needs a replica of every broker group: leave out --join-cluster"
+        "a virtual IP (--floating) leads to one node, which needs a replica of every broker group: leave out --join-cluster"
     );
     let mut change =
         if args.join_cluster { "cluster rebalance".to_owned() } else { format!("member add {id}") };
     let mut cleanup = String::new();
     if let Some(lost) = &args.replace {
         let lost_id = plan.node_at(lost).with_context(|| {
-            format!("{lost} is not in the group: give --replace one of {:?}", plan.hosts.values())
+            format!("{lost} is not in the broker group: give --replace one of {:?}", plan.hosts.values())
         })?;
         plan.hosts.remove(&lost_id);
         change = format!("member replace {lost_id} {id}");
@@ -198,7 +198,7 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
             );
         }
     }
-    ensure!(plan.node_at(host).is_none(), "{host} is in the group already: use its folder again");
+    ensure!(plan.node_at(host).is_none(), "{host} is in the broker group already: use its folder again");
     let member_id =
         *plan.hosts.keys().next().context("no host would be left to join: leave out --replace")?;
     plan.hosts.insert(id, host.to_owned());
@@ -265,7 +265,7 @@ fn write_group(plan: &Plan, out: &Path) -> anyhow::Result<()> {
             write_file(&dir, "raftmq-reset.conf", include_str!("raftmq-reset.conf"))?;
             if plan.secure {
                 fs::copy(SecurityFolder::within(out)?.path.join("ca.pem"), dir.join("raftmq-ca.pem"))
-                    .context("copy the authority's certificate")?;
+                    .context("copy the certificate of the certificate authority")?;
             }
         }
     }

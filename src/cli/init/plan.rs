@@ -55,7 +55,11 @@ impl Plan {
     /// Reads a directory of an earlier release, which has only the nodes' folders.
     fn of_first_node(out: &Path) -> anyhow::Result<Self> {
         let file = out.join("node-1/raftmq.toml");
-        ensure!(file.exists(), "{} has no group: give --out the directory that `init` wrote", out.display());
+        ensure!(
+            file.exists(),
+            "{} has no files of a broker group: give --out the directory that `init` wrote",
+            out.display()
+        );
         let args = Sources::read(SettingFlags::of_file(file), false)?.resolve()?.args;
         let hosts =
             args.peers.iter().filter_map(|peer| Some((peer.id, peer.raft.rsplit_once(':')?.0.into())));
@@ -79,7 +83,7 @@ impl Plan {
             );
             ensure!(
                 self.shared_host().as_ref() != Some(host),
-                "{host} is a node, and would take the group's address with it: choose another address"
+                "{host} is a node, so the load balancer or virtual IP would be lost together with that node: choose another address"
             );
             if let Some(local) = &loopback {
                 ensure!(
@@ -97,7 +101,7 @@ impl Plan {
                 );
             }
             if let Some(SharedAddress::Floating { ip, .. }) = &self.address {
-                ensure!(self.hosts.len() > 1, "an address cannot float on one host: leave out --floating");
+                ensure!(self.hosts.len() > 1, "a virtual IP needs more than one host: leave out --floating");
                 ensure!(
                     ip_of(host).is_some_and(|own| own.is_ipv4() == ip.is_ipv4()),
                     "keepalived cannot use {host}: name each host by its IP address in the subnet of {ip}"

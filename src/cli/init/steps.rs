@@ -40,14 +40,15 @@ pub(super) fn start_address(plan: &Plan, out: &Path, adds_host: bool) -> String 
                 false => "run `init` with --balancer or --floating instead",
             };
             format!(
-                "\nWhen the leader's host is lost, sends can fail for 30 s or more, as clients keep \
-                 its address.\n\
-                 One address for the group shortens that to seconds, and is recommended: {remedy}.\n"
+                "\nWhen the leader's host is lost, sends can fail for 30 s or more, as clients keep its address.\n\
+                 A load balancer or a virtual IP shortens that to seconds, and is recommended: {remedy}.\n"
             )
         }
         Some(SharedAddress::Floating { .. }) => {
             let order = match adds_host {
-                true => "\nAll these files have changed. Do the new host last, or it takes the address too.",
+                true => {
+                    "\nAll these files have changed. Do the new host last, or it takes the virtual IP too."
+                }
                 false => "",
             };
             let commands = install("keepalived", "keepalived.conf");
@@ -59,15 +60,17 @@ pub(super) fn start_address(plan: &Plan, out: &Path, adds_host: bool) -> String 
             let authority = if plan.secure { " raftmq-ca.pem" } else { "" };
             let commands = install("haproxy", &format!("haproxy.cfg raftmq-reset.nft{authority}"));
             let clients = match sources.is_empty() {
-                true => {
-                    "Without --balancer-source, rules and the audit log see it as every client.".to_owned()
-                }
-                false => format!("It must connect to the nodes from {sources:?}; see --balancer-source."),
+                true => "Without --balancer-source, rules and the audit log see the load balancer's address \
+                     for every client."
+                    .to_owned(),
+                false => format!(
+                    "The load balancer must connect to the nodes from {sources:?}; see --balancer-source."
+                ),
             };
             format!(
                 "\nCopy {} to {host}, which needs HAProxy and nftables, and run this in it.\n\n  \
                  install -D -m 644 -t /etc/systemd/system/haproxy.service.d raftmq-reset.conf{commands}\n\
-                 The balancer needs a standby of its own. {clients}\n",
+                 The load balancer needs a standby of its own. {clients}\n",
                 out.join("balancer").display()
             )
         }

@@ -186,7 +186,7 @@ fn directory_of_an_earlier_release_takes_a_host() {
 #[test]
 fn wrong_addresses_and_additions_write_nothing() {
     let out = TempDir::new().unwrap();
-    assert!(init(&out, "--add d").unwrap_err().to_string().contains("has no group"));
+    assert!(init(&out, "--add d").unwrap_err().to_string().contains("has no files of a broker group"));
     init(&out, "a").unwrap();
     for (line, cause) in [
         ("a b --balancer b", "b is a node"),
@@ -201,9 +201,9 @@ fn wrong_addresses_and_additions_write_nothing() {
         ("10.0.0.1 10.0.0.2 --balancer fd00::9", "same version of IP"),
         ("a b --replace a", "cannot be used with"),
         ("--add d --secure", "cannot be used with"),
-        ("--add a", "in the group already"),
+        ("--add a", "in the broker group already"),
         ("--add d --id 1", "above 1"),
-        ("--add d --replace c", "not in the group"),
+        ("--add d --replace c", "not in the broker group"),
         ("--add d --replace a", "no host would be left"),
     ] {
         let error = init(&out, line).unwrap_err().to_string();

@@ -20,22 +20,23 @@ use crate::storage::place::Place;
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct ArchivedArgs {
-    /// The nodes' --archive: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix
+    /// The location of the archive, as in the nodes' --archive: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with
+    /// a prefix
     #[arg(value_name = "URL")]
     archive: String,
-    /// The topic, which may be deleted
+    /// The topic to read. You can also name a topic that was deleted
     #[arg(long)]
     topic: String,
-    /// The folder of one group, if the broker has several after a restore or a recovery
+    /// The folder to read, if the archive has several folders for the broker group after a restore or a recovery
     #[arg(long, value_name = "ID")]
     group_id: Option<String>,
-    /// Only messages stored from this time on, such as 2026-03-01T14:30, or within an age such as 15m
+    /// Only messages that were stored since this time or age, such as 2026-03-01T14:30 or 15m
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// Only messages stored up to this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Print each line as JSON, which `raftmq send --format json` takes
+    /// Print each message as a line of JSON, which `raftmq send --format json` can read
     #[arg(long)]
     json: bool,
 }

@@ -22,19 +22,20 @@ use archived::ArchivedArgs;
 use print::{EntriesArgs, MessagesArgs};
 use verify::LogFacts;
 
-const DIRECTORY_REMEDY: &str = "If the group has other members, start this node: it replaces corrupt entries with theirs, and rebuilds corrupt small files. \
-    A node that is alone cannot repair its log. Restore a backup with `raftmq restore`; without one, save the readable messages with `raftmq log messages --json`.";
-const MEMBER_REMEDY: &str = "The member replaces a corrupt entry with another member's when it reads that entry, and checks its whole log after each start. \
-    Restart it, and verify again. A member that is alone needs a backup.";
+const DIRECTORY_REMEDY: &str = "If the broker group has other members, start this node: it replaces corrupt entries with the \
+    copies of the other members, and rebuilds corrupt small files. A node that is alone cannot repair its log. Restore a backup \
+    with `raftmq restore`. If you have no backup, save the readable messages with `raftmq log messages --json`.";
+const MEMBER_REMEDY: &str = "The member replaces a corrupt entry with another member's copy when it reads that entry, and checks \
+    its whole log after each start. Restart the member, and verify again. A member that is alone needs a backup.";
 const ARCHIVE_NOTE: &str = "This reads the local log. `raftmq log archived` reads the older messages.";
-const BACKUP_REMEDY: &str = "Keep this backup, as it may have messages that the group has deleted, and make \
-    a new one in another place. `raftmq restore --before-entry` restores up to the first corrupt entry.";
+const BACKUP_REMEDY: &str = "Keep this backup, as it may have messages that the broker group has deleted, and make a new backup \
+    in another location. `raftmq restore --before-entry` restores up to the first corrupt entry.";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArgs {
     #[command(subcommand)]
     verb: LogVerb,
-    /// The data directory of a stopped member. For additional groups of a node it is groups/NAME in the node's directory
+    /// The data directory of a stopped member. For a node's additional broker groups, use groups/NAME inside the node's data directory
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -42,7 +43,7 @@ pub(crate) struct LogArgs {
     /// A backup: a directory, s3://BUCKET/PREFIX, or the https:// address of a bucket with a prefix
     #[arg(long, global = true, value_name = "PLACE")]
     backup: Option<String>,
-    /// The broker name of one of the groups in the node or the backup
+    /// The broker group to read, if the node or the backup has several
     #[arg(long, global = true, value_name = "NAME")]
     broker: Option<String>,
 }
@@ -51,15 +52,15 @@ pub(crate) struct LogArgs {
 enum LogVerb {
     #[command(flatten)]
     OfLog(LogAction),
-    /// Print a topic's messages straight from an archive, even if the topic or its group is gone
+    /// Print a topic's messages directly from an archive, even if the topic or its broker group no longer exists
     Archived(ArchivedArgs),
 }
 
 #[derive(Subcommand, Clone, Debug)]
 enum LogAction {
-    /// Check every entry, and explain what is corrupt. The exit status is 1 if anything is
+    /// Check every log entry, and explain what is corrupt. The exit status is 1 if anything is corrupt
     Verify,
-    /// Print the entries: batches of messages, commands, and changes of the members
+    /// Print the log entries: batches of messages, commands, and membership changes
     Entries(EntriesArgs),
     /// Print the messages, including those of system topics and deleted topics
     Messages(MessagesArgs),
@@ -83,7 +84,7 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     if let Some(dir) = &args.dir {
         ensure!(
             args.broker.is_none(),
-            "a directory has one group: use --dir DIR/groups/NAME instead of --broker"
+            "a directory has only one broker group: use --dir DIR/groups/NAME instead of --broker"
         );
         let log = DirectoryLog::open(dir, world)?;
         let (identity, extent) = (log.0.identity(), log.extent());

@@ -214,7 +214,7 @@ impl<S: LogSource> Frames<S> {
         let end_max = self.extent.segment_end(at).min(self.extent.possible_end);
         let len_max = FRAME_PAYLOAD_BYTES_MAX + 2 * FRAME_HEADER_BYTES;
         if header.physical_offset != at || header.end() > end_max || header.frame_len() > len_max {
-            return Err(no_frame("the entry here belongs to another place"));
+            return Err(no_frame("the entry here belongs to another position in the log"));
         }
         self.fill(header.frame_len()).await?;
         let corrupt = |cause| Err(ReadError::Corrupt { until: header.end(), cause });

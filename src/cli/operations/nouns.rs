@@ -53,7 +53,7 @@ impl<T: Args + Operation> Flags<T> {
 pub(crate) enum Noun {
     /// List, show, create, change, resize, spread or delete topics
     Topic(With<TopicVerb>),
-    /// List, show, create, change or delete consumer groups and their lanes; find out why one lags
+    /// List, show, create, change or delete consumer groups, or find out why a consumer group lags
     Group(With<GroupVerb>),
     /// Send, receive, list, search for, show or resend messages
     #[command(subcommand)]
@@ -70,7 +70,7 @@ pub(crate) enum Noun {
     Client(With<ClientVerb>),
     /// List or change the settings of a running cluster
     Settings(With<SettingsVerb>),
-    /// Show the archive of old messages, or take it over after a restore
+    /// Show the archive of old messages, or take over the archive after a restore
     Archive(With<ArchiveVerb>),
 }
 
@@ -86,9 +86,9 @@ pub(crate) enum TopicVerb {
         #[command(flatten)]
         attributes: TopicAttributes,
     },
-    /// Change a topic; values that are not given stay as they are
+    /// Change a topic. Values that you leave out do not change
     Change {
-        /// The number of queues on each broker, for both reading and writing
+        /// The number of queues on each broker group, for both reading and writing
         #[arg(long, conflicts_with_all = ["read_queues", "write_queues"])]
         queues: Option<u32>,
         #[command(flatten)]
@@ -96,9 +96,9 @@ pub(crate) enum TopicVerb {
         #[command(flatten)]
         attributes: TopicAttributes,
     },
-    /// Change the number of a topic's queues, and keep the order of each key
+    /// Change the number of a topic's queues, while messages with the same key stay in order
     Resize(Detachable<ResizeTopic>),
-    /// Give a topic queues on further broker groups, and keep the order of each key
+    /// Extend a topic to more broker groups, while messages with the same key stay in order
     Spread(Detachable<SpreadTopic>),
     Delete(DeleteTopic),
 }
@@ -128,9 +128,9 @@ pub(crate) enum GroupVerb {
     Retries(ListRetries),
     Mode(SetRequestMode),
     InFlight(ListInFlight),
-    /// Deliver a message in flight again at once
+    /// Deliver a message again at once, although a consumer has popped it and has not acknowledged it yet
     Release(LeaseArgs),
-    /// Acknowledge a message in flight without asking its consumer
+    /// Acknowledge a popped message without asking its consumer
     #[command(alias = "ack")]
     Acknowledge(LeaseArgs),
     Create(CreateGroup),
@@ -143,7 +143,7 @@ pub(crate) enum GroupVerb {
 // Names a queue as lists show it, or by its number.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct QueueArg {
-    /// Only this queue, such as broker-a/0; a number alone means that queue of each broker
+    /// Only this queue, such as broker-a/0. A number alone means that queue of each broker group
     #[arg(long, value_name = "BROKER/QUEUE")]
     queue: Option<String>,
 }
@@ -155,7 +155,7 @@ impl QueueArg {
         let invalid = |reason| ProblemKind::Invalid.with(format!("--queue {} {reason}", quoted(&text)));
         let parts = text.rsplit_once('/');
         if parts.is_some_and(|(name, _)| broker.get_or_insert_with(|| name.to_owned()) != name) {
-            return Err(invalid("names another broker than --broker: leave that out"));
+            return Err(invalid("names another broker group than --broker: leave out --broker"));
         }
         let number = parts.map_or(&*text, |(_, number)| number).parse();
         number.map(Some).map_err(|_| invalid("is not of the form BROKER/QUEUE, as in broker-a/0"))
@@ -186,7 +186,7 @@ pub(crate) enum MessageVerb {
     Send(SendArgs),
     /// Print a topic's messages, one per line
     Receive(ReceiveArgs),
-    /// List the messages of a topic or a queue, the newest first or from a position on
+    /// List the messages of a topic or a queue. The list begins with the newest message, or at the position in --from
     List {
         #[command(flatten)]
         queue: QueueArg,
@@ -195,14 +195,14 @@ pub(crate) enum MessageVerb {
     },
     /// Find the newest messages with a key or an id
     Search(Flags<SearchMessages>),
-    /// Show what became of the messages with a key or an id: delay, attempts, dead letters and resends
+    /// Show what happened to the messages with a key or an id: delays, delivery attempts, dead letters and resends
     Timeline(Flags<SearchMessages>),
     /// Show a message with its body, its properties, its consumer groups and its timeline
     Show {
         topic: String,
         /// BROKER/QUEUE/OFFSET, as lists show it
         position: String,
-        /// Print only the body; byte for byte unless it goes to a terminal
+        /// Print only the body. Unless the output is a terminal, the bytes are printed unchanged
         #[arg(long, conflicts_with_all = ["json", "csv"])]
         body: bool,
         #[command(flatten)]
@@ -224,7 +224,7 @@ pub(crate) enum OffsetVerb {
     Show {
         group: String,
     },
-    /// Move the offsets of a consumer group in a topic; its consumers may keep running
+    /// Move the offsets of a consumer group in a topic. The consumers may keep running
     Reset {
         #[command(flatten)]
         reset: ResetOffsets,
@@ -239,7 +239,7 @@ pub(crate) enum OffsetVerb {
 pub(crate) enum DeadLetterVerb {
     List(ListDeadLetters),
     Resend(ResendDeadLetters),
-    /// Delete all dead letters of a consumer group, and keep the attributes of their topic
+    /// Delete all dead letters of a consumer group. The dead-letter topic keeps its attributes
     Delete {
         group: String,
     },
@@ -287,15 +287,15 @@ pub(crate) enum ArchiveVerb {
 // The subcommands of `raftmq cluster` that work on any cluster.
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum ClusterVerb {
-    /// Show all brokers of any cluster with their members, and what needs attention
+    /// Show all broker groups with their members, and the problems that need attention
     #[command(alias = "show")]
     Overview(OverviewArgs),
-    /// List the brokers of any cluster with their leaders
+    /// List the broker groups with their leaders
     #[command(alias = "list")]
     Brokers(Flags<ListBrokers>),
-    /// Move the leadership of all brokers off a node, as before maintenance
+    /// Move all leaders from a node to other nodes, for example before maintenance
     StepDown(Flags<StepDown>),
-    /// Show the nodes, the places of the broker groups, and the progress of a change
+    /// Show which nodes have a replica of which broker group (the layout), and the progress of a layout change
     Layout {
         /// Wait until the running change has ended
         #[arg(long)]
@@ -309,17 +309,19 @@ pub(crate) enum ClusterVerb {
     Rebalance(LayoutFlags<Rebalance>),
     /// Move all replicas of a node to the other nodes, and remove the node from the cluster
     Decommission(LayoutFlags<DecommissionNode>),
-    /// Move the topics, delayed messages and dead letters of a broker group to the others, and delete it when it is consumed
+    /// Move the topics, delayed messages and dead letters of a broker group to the other broker groups. The broker group is deleted when
+    /// its messages have been consumed
     RetireBroker(LayoutFlags<RetireBroker>),
-    /// Add and remove nodes and broker groups until each of these nodes has a replica of each broker group, as the Helm chart does
+    /// Bring the cluster to the given nodes and broker groups, with a replica of each broker group on each node. The Helm chart uses this
+    /// command
     Apply(Flags<TargetLayout>),
-    /// Stop the running change of the layout. The steps that are done stay done
+    /// Stop the running layout change. Completed steps are not undone
     Cancel(Flags<CancelLayoutChange>),
 }
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct OverviewArgs {
-    /// Exit with status 1 if a finding is critical
+    /// Exit with status 1 if there is a critical problem
     #[arg(long, conflicts_with = "csv")]
     check: bool,
     #[command(flatten)]
@@ -514,7 +516,7 @@ async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::
         return Err(ProblemKind::NotFound.with(problem).into());
     }
     if found.is_empty() {
-        let problem = "no message has this key or id: it may have expired, or need a right to its topic";
+        let problem = "no message has this key or id: the message may have expired, or you may lack the right to read its topic";
         return Err(ProblemKind::NotFound.with(problem).into());
     }
     let messages = distinct_messages(&found);

@@ -29,7 +29,7 @@ const WAITING: &str = "Waiting for the cluster";
 /// The exit status for each class of error, with its meaning. Any other failure has the status 1.
 pub(crate) const EXIT_STATUSES: [(u8, &[ProblemKind], &str); 6] = [
     (2, &[ProblemKind::Invalid], "a flag or a value is invalid, or `--yes` is missing"),
-    (3, &[ProblemKind::NotFound], "the topic, group, message or other object does not exist"),
+    (3, &[ProblemKind::NotFound], "the topic, consumer group, message or other object does not exist"),
     (
         4,
         &[ProblemKind::LoginRequired, ProblemKind::Forbidden, ProblemKind::TooManyRequests],
@@ -38,13 +38,13 @@ pub(crate) const EXIT_STATUSES: [(u8, &[ProblemKind], &str); 6] = [
     (
         5,
         &[ProblemKind::Unavailable],
-        "no node answers, or a broker has no leader; nothing is changed, so try again",
+        "no node answers, or a broker group has no leader. Nothing was changed, so you can try again",
     ),
     (6, &[ProblemKind::Exists, ProblemKind::Refused], "the change is refused, or the object exists already"),
     (
         7,
         &[ProblemKind::OutcomeUnknown],
-        "the change may have been made, or only on some brokers; look before you repeat it",
+        "the change may have been made, perhaps only on some broker groups. Check the state before you repeat the command",
     ),
 ];
 
@@ -58,13 +58,13 @@ pub(crate) fn exit_status(kind: ProblemKind) -> u8 {
 pub(crate) struct CommonArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
-    /// Print JSON, as the HTTP API answers
+    /// Print the result in the JSON format of the HTTP API
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// Print a list as CSV
     #[arg(long, global = true, conflicts_with = "json")]
     pub(crate) csv: bool,
-    /// Do not ask before an action that can lose or repeat messages
+    /// Do not ask for confirmation before an action that can lose or repeat messages
     #[arg(long, short, global = true)]
     pub(crate) yes: bool,
 }
@@ -315,7 +315,11 @@ impl Operator {
                 archives.dedup_by(|one, other| one.broker == other.broker);
                 archives.retain(|own| !own.predecessors.is_empty());
                 let describe = |own: &Archive| {
-                    format!("{} has objects of the groups {}.", own.broker, own.predecessors.join(", "))
+                    format!(
+                        "{} has objects of the broker groups {}.",
+                        own.broker,
+                        own.predecessors.join(", ")
+                    )
                 };
                 return Ok(archives.iter().map(describe).reduce(|all, one| format!("{all} {one}")));
             }

@@ -18,13 +18,13 @@ const JOINING_TIME_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TargetLayout {
-    /// The nodes from 1 to this number stay, and the others are decommissioned
+    /// Keep the nodes with ids from 1 to this number, and decommission all other nodes
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9))]
     nodes: u32,
-    /// A broker group that is added if it is missing, with its client port
+    /// Add this broker group with this client port, unless it exists already
     #[arg(long = "broker", value_name = "NAME=PORT", value_parser = parse_broker)]
     brokers: Vec<(String, u16)>,
-    /// A broker group that is retired if it exists
+    /// Retire this broker group if it exists
     #[arg(long, value_name = "NAME")]
     retire: Vec<String>,
 }
@@ -65,7 +65,7 @@ impl TargetLayout {
             let Some(missing) = (1..=u64::from(self.nodes)).find(|id| !is_up(id)) else { return Ok(layout) };
             if Instant::now() >= deadline {
                 return Err(ProblemKind::Unavailable
-                    .with(format!("node {missing} is not up: start it, and read its log"))
+                    .with(format!("node {missing} is not up: start the node, and read its log"))
                     .into());
             } else if awaited.replace(missing) != Some(missing) {
                 note(&format!("Waiting for node {missing}."));

@@ -81,8 +81,8 @@ impl<'a> GroupReader<'a> {
             if assigned.is_empty() {
                 ensure!(
                     joined_at.elapsed() < ASSIGNMENT_TIMEOUT,
-                    "group {} assigned no queue of {} to this member: other members have them all, or the brokers \
-                     may not create the group; without --group all messages can be read",
+                    "consumer group {} assigned no queue of {} to this member: other consumers have all the queues, or the \
+                     brokers may not create the consumer group. Leave out --group to read all messages",
                     self.group,
                     self.topic
                 );

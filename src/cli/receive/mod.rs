@@ -33,13 +33,14 @@ use crate::supervisor::signals::Signals;
 pub(crate) struct ReceiveArgs {
     /// The topic
     topic: String,
-    /// Only messages with this tag, or with one of several as in 'new || paid'
+    /// Only messages with this tag, or with one of several tags as in 'new || paid'
     #[arg(long, default_value = "*")]
     tag: String,
     /// Only messages whose properties match this SQL92 expression
     #[arg(long, conflicts_with = "tag")]
     sql: Option<String>,
-    /// Start at `last`, at this offset of each queue, at a time such as 2026-03-01T14:30, or at an age such as 15m. Default: `first`
+    /// Where to start: `last`, an offset that applies to each queue, a time such as 2026-03-01T14:30, or an age such as 15m. Default:
+    /// `first`
     #[arg(long, value_name = "POSITION", conflicts_with = "group")]
     from: Option<String>,
     /// End after this many messages
@@ -51,11 +52,11 @@ pub(crate) struct ReceiveArgs {
     /// Only messages with this key
     #[arg(long)]
     key: Option<String>,
-    /// Consume as a member of this group, from its committed offsets on. Messages that --tag or --key excludes count as consumed.
-    /// Without a group all messages are printed and no offsets are committed
+    /// Consume as a member of this consumer group, starting at its committed offsets. Messages that --tag or --key excludes count as
+    /// consumed. Without this flag, all messages are printed and no offsets are committed
     #[arg(long)]
     group: Option<String>,
-    /// Continue with messages that are sent later, until Ctrl-C
+    /// Keep waiting for new messages until you press Ctrl-C
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
@@ -89,7 +90,9 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
             let read = until_signal(Box::pin(reader.print_messages(ends, args.follow)), args.follow).await;
             let left = reader.leave().await;
             let read = read.or_else(|error| if is_output_closed(&error) { Ok(()) } else { Err(error) });
-            read.and(left.context("offsets are not committed, so the group gets the last messages again"))
+            read.and(
+                left.context("offsets are not committed, so the consumer group gets the last messages again"),
+            )
         }
     };
     match received {

@@ -40,22 +40,22 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// A message with the producer group that sends it.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SendArgs {
-    /// The topic; its first message creates it
+    /// The topic. If it does not exist, the first message creates it
     topic: String,
-    /// The message; `-` reads it from standard input, byte for byte
+    /// The body of the message. `-` reads the body unchanged from standard input
     #[arg(allow_negative_numbers = true, required_unless_present = "file")]
     body: Option<OsString>,
-    /// Send one message for each line of this file that is not empty; `-` is standard input
+    /// Send one message for each non-empty line of this file. `-` means standard input
     #[arg(long, conflicts_with = "body")]
     file: Option<PathBuf>,
-    /// The form of a line: the body itself, or JSON with body, and optionally tag, keys, properties, delay,
-    /// priority, lite_topic and is_base64
+    /// The format of each line. With text, the line is the body. With json, the line is an object with the field body, and optionally
+    /// tag, keys, properties, delay, priority, lite_topic and is_base64
     #[arg(long, value_enum, default_value = "text", conflicts_with = "body")]
     format: Format,
     /// A tag for consumers to filter by
     #[arg(long)]
     tag: Option<String>,
-    /// A key to find the message by; several are separated by spaces
+    /// A key by which you can find the message. Separate several keys with spaces
     #[arg(long)]
     key: Option<String>,
     /// A property for consumers to filter by
@@ -64,16 +64,14 @@ pub(crate) struct SendArgs {
     /// Deliver the message after this time, such as 30s or 2h
     #[arg(long)]
     delay: Option<String>,
-    /// The priority, from 0 on; higher ones are popped first. It counts only in a topic with
-    /// message.type=PRIORITY
+    /// The priority, 0 or higher, in a topic with message.type=PRIORITY. Messages with a higher priority are popped first
     #[arg(long, conflicts_with = "queue")]
     priority: Option<u32>,
-    /// The lite topic, which counts only in a topic with message.type=LITE. Such messages go to the first
-    /// broker, one at a time
+    /// The lite topic, in a topic with message.type=LITE. Such messages are sent one at a time to the topic's first broker group
     #[arg(long, value_name = "NAME", conflicts_with = "priority")]
     lite_topic: Option<String>,
-    /// Send to this queue, one message at a time, so that consumers get them in order. A number alone means
-    /// that queue of the first broker. Default: all queues in turn
+    /// Send to this queue, one message at a time, so that consumers get the messages in order. A number alone means that queue of the
+    /// topic's first broker group. Default: all queues in turn
     #[arg(long, value_name = "BROKER/QUEUE", value_parser = parse_queue)]
     queue: Option<(String, u16)>,
     /// The producer group

@@ -41,15 +41,16 @@ const PROGRAM_VARIABLE: &str = "RAFTMQ_BIN";
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(
-    after_help = "Node N listens on port 10911 + 100(N-1) for clients, 9876 + (N-1) for name server queries, 8081 + (N-1) \
-    for HTTP and 10912 + 100(N-1) for the other nodes, all plus the offset. The client ports of further groups are 10 apart. \
-    RAFTMQ_BIN names another program for the nodes, such as another release."
+    after_help = "Node N listens on port 10911 + 100(N-1) for clients, 9876 + (N-1) for name server queries, 8081 + (N-1) for \
+                  HTTP and 10912 + 100(N-1) for the other nodes. --port-offset is added to all these ports. The client ports of \
+                  additional broker groups are 10 apart. To run the nodes with another program, such as another release, set \
+                  RAFTMQ_BIN."
 )]
 pub(crate) struct ClusterArgs {
     /// The directory for the nodes' data and logs. Default: .cluster
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
-    /// Add this number to all ports. Default: the offset of the group in --dir, or 0
+    /// Add this number to all ports. Default: the port offset of the trial cluster in --dir, or 0
     #[arg(long, global = true, value_name = "N", value_parser = value_parser!(u16).range(..=PORT_OFFSET_MAX))]
     port_offset: Option<u16>,
     #[command(subcommand)]
@@ -60,7 +61,7 @@ pub(crate) struct ClusterArgs {
 enum ClusterAction {
     /// Start the nodes in the background, and wait until every broker group has a leader
     Up(UpArgs),
-    /// Print the processes of the trial group, a line for each node and broker group that `up` has created
+    /// List the processes of the trial cluster, with a line for each node and broker group that `up` has created
     Status {
         /// Print JSON
         #[arg(long)]
@@ -71,44 +72,43 @@ enum ClusterAction {
         #[arg(default_value = "KILL", value_parser = parse_signal)]
         signal: (String, Signal),
     },
-    /// Send a signal to the broker of a node
+    /// Send a signal to the broker process of a node
     Kill {
         #[arg(value_parser = value_parser!(u16).range(1..=3))]
         node: u16,
         #[arg(default_value = "KILL", value_parser = parse_signal)]
         signal: (String, Signal),
     },
-    /// Stop a node after its clients have moved to the others, which takes up to 40 s
+    /// Stop a node after its clients have moved to the other nodes, which takes up to 40 s
     Stop {
         #[arg(value_parser = value_parser!(u16).range(1..=3))]
         node: u16,
     },
-    /// Start a node with the options of `up`, unless it runs, and wait until it answers
+    /// Start a stopped node with the options that `up` was given, and wait until the node answers
     Start {
         #[arg(value_parser = value_parser!(u16).range(1..=3))]
         node: u16,
     },
-    /// Restart one node after the other, the leader last, and wait until each is ready
+    /// Restart the nodes one at a time, the leader last, and wait until each node is ready
     Restart,
     /// Stop all nodes at once
     Down {
-        /// Also delete their data
+        /// Also delete the data of the nodes
         #[arg(long)]
         wipe: bool,
     },
-    /// Let broker groups use the features of the release that all their members run. There is no way back
+    /// Enable the features of the new release after all members have been upgraded. You cannot roll back afterwards
     FinishUpgrade {
         #[command(flatten)]
         target: TargetArgs,
-        /// Do not ask at a terminal
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
-        /// Only this broker group. Default: those of the node that answers, and of the cluster's layout
+        /// Only this broker group. Default: the broker groups of the answering node and of the cluster's layout
         #[arg(long, value_name = "NAME")]
         broker: Option<String>,
     },
-    /// Move all topics off a broker group, to another one or to RocketMQ. `raftmq migrate` shows,
-    /// undoes and finishes that
+    /// Move all topics from a broker group to another broker group or to RocketMQ. Use `raftmq migrate` to watch, undo or finish the move
     Drain {
         /// The name of the broker group
         #[arg(value_name = "BROKER")]
@@ -128,7 +128,7 @@ enum ClusterAction {
 
 #[derive(clap::Args, Clone, Debug)]
 struct UpArgs {
-    /// Leave a node down when it ends or hangs, instead of restarting it at once
+    /// Do not restart a node when it crashes or hangs
     #[arg(long, overrides_with = "supervised")]
     unsupervised: bool,
     #[arg(long, hide = true)]
@@ -136,10 +136,11 @@ struct UpArgs {
     /// The number of broker groups on the three nodes: broker-a, broker-b and so on
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=9))]
     groups: u16,
-    /// Turn on TLS and access control: create certificates, an administrator and a client account. They stay on until `down --wipe`
+    /// Turn on TLS and access control, and create certificates, an administrator and a client account. Security stays on until `down
+    /// --wipe`
     #[arg(long)]
     secure: bool,
-    /// Flags for every broker; see `raftmq broker --help`
+    /// Flags for every node. See `raftmq broker --help`
     #[arg(last = true, value_name = "BROKER FLAGS")]
     flags: Vec<OsString>,
 }
@@ -268,7 +269,7 @@ impl Cluster<'_> {
         };
         let started = tokio::select! {
             started = started => started,
-            name = signals.next() => Err(anyhow!("{name} while the group was starting")),
+            name = signals.next() => Err(anyhow!("{name} while the trial cluster was starting")),
         };
         if started.is_err() {
             self.dir.terminate(&NODES, true).await?;
@@ -298,7 +299,7 @@ impl Cluster<'_> {
             && !target.addresses.iter().all(|address| own.contains(address))
         {
             note(&format!(
-                "warning: other commands go to {}, as {} says. For this group, give them --addr {}",
+                "warning: other commands go to {}, as {} says. For this trial cluster, give them --addr {}",
                 target.addresses.join(","),
                 target.origin,
                 own[0]
@@ -325,11 +326,11 @@ impl Cluster<'_> {
         let down: Vec<_> = NODES.into_iter().filter(|node| !running.contains(node)).collect();
         ensure!(
             !down.is_empty(),
-            "a group is already running in {dir} (raftmq cluster status, raftmq cluster down)"
+            "a trial cluster is already running in {dir} (raftmq cluster status, raftmq cluster down)"
         );
         ensure!(
             running.is_empty(),
-            "a group is running in {dir} without node {}: start it with `raftmq cluster start {}` and the same --dir",
+            "a trial cluster is running in {dir} without node {}: start it with `raftmq cluster start {}` and the same --dir",
             listed(&down),
             down[0]
         );
@@ -528,7 +529,7 @@ impl Cluster<'_> {
         NODES
             .into_iter()
             .try_for_each(|node| self.check_running(node))
-            .context("the group cannot do without two nodes")?;
+            .context("a restart needs all nodes to be running, because the trial cluster cannot work with two nodes down")?;
         self.wait_until_served().await?;
         let (leader, mut nodes) = (self.dir.leader(&self.dir.broker_names()[0], self.world).await, NODES);
         nodes.sort_by_key(|node| Some(*node) == leader);
@@ -543,7 +544,7 @@ impl Cluster<'_> {
     async fn down(&self, wipe: bool) -> anyhow::Result<()> {
         let (running, dir) = (self.dir.running_nodes(), self.dir.path.display());
         if !self.dir.has_group() {
-            return Ok(print_line(format_args!("no group was started in {dir}: nothing to stop"))?);
+            return Ok(print_line(format_args!("no trial cluster was started in {dir}: nothing to stop"))?);
         }
         self.dir.terminate(&NODES, true).await?;
         // A `cluster restart` beside this command may have started one meanwhile.

@@ -163,7 +163,7 @@ impl<'a> Converter<'a> {
                 Ok(false) => Outcome::not_needed("access control is off unless a setting turns it on"),
                 Err(what) => Outcome::expected(&what),
             },
-            "enableDLegerCommitLog" => Outcome::not_needed("every group replicates by Raft"),
+            "enableDLegerCommitLog" => Outcome::not_needed("every broker group replicates by Raft"),
             "dLegerPeers" | "dLegerSelfId" | "preferredLeaderId" => self.convert_dledger(key, value),
             _ => {
                 let setting = SETTINGS.iter().find(|setting| !key.is_empty() && setting.rocketmq == key)?;

@@ -68,12 +68,12 @@ impl Import {
         if import.lines.is_empty() {
             return Err("the files have no settings: name the ones that RocketMQ is started with, after its option -c".to_owned().into());
         }
-        import.add("id", "1", "This is the first node of its group");
+        import.add("id", "1", "This is the first node of its broker group");
         import.add("dir", "/var/lib/raftmq", "RocketMQ's files name no directory that can be used");
         import.add(
             "peers",
             "1=127.0.0.1:10912",
-            "A group of one node has no replica; `raftmq init` shows the settings for three hosts",
+            "A broker group of one node has no replica; `raftmq init` shows the settings for three hosts",
         );
         if import.value("namesrv").is_none() {
             import.add("namesrv_listen", "127.0.0.1:9876", "RocketMQ's files name no name server");
@@ -136,7 +136,7 @@ impl Import {
                 } else if (10912..=10914).contains(&converter.port()) {
                     let raft = format!("127.0.0.1:{}", converter.port() + 1);
                     self.add("raft", &raft, "The usual port is too close to the one for clients");
-                    self.add("peers", &format!("1={raft}"), "A group of one node has no replica");
+                    self.add("peers", &format!("1={raft}"), "A broker group of one node has no replica");
                 }
             }
         }
@@ -198,7 +198,7 @@ impl Import {
         }
         text += "\n";
         text += &comment(
-            "The nodes create their group once all have the next line. Check broker_name, peers and the ports first.",
+            "The nodes create their broker group once all nodes have the next line. Check broker_name, peers and the ports first.",
         );
         text += "# found = true\n";
         for (at, line) in

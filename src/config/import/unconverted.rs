@@ -23,14 +23,17 @@ static ROWS: &[Row] = &[
     Row { keys: "enablePropertyFilter filterSupportRetry traceTopicEnable timerWheelEnable messageIndexEnable longPollingEnable \
                  litePullMessageEnable notifyConsumerIdsChangedEnable enableLmq enableMultiDispatch",
           agrees: "", reason: "this feature is always on" },
-    Row { keys: "brokerConfigPaths", agrees: NO_VALUE, reason: "import each of these files by itself; `group` lets a node serve several groups" },
+    Row { keys: "brokerConfigPaths", agrees: NO_VALUE, reason: "import each of these files by itself; `group` lets a node serve \
+        several broker groups" },
     Row { keys: "slaveReadEnable", agrees: "", reason: "the settings of each consumer group tell whether it reads from followers" },
     Row { keys: "msgTraceTopicName", agrees: "RMQ_SYS_TRACE_TOPIC", reason: "the broker creates only RMQ_SYS_TRACE_TOPIC; create other topics for traces like any topic" },
     Row { keys: "regionId", agrees: "DefaultRegion", reason: "the region is always DefaultRegion" },
-    Row { keys: "rejectPullConsumerEnable disableConsumeIfConsumerReadSlowly", agrees: "false", reason: "the broker serves every consumer whose group is enabled" },
+    Row { keys: "rejectPullConsumerEnable disableConsumeIfConsumerReadSlowly", agrees: "false", reason: "the broker serves every \
+        consumer whose consumer group is enabled" },
     Row { keys: "enableCompaction", agrees: "false", reason: "there are no compacted topics" },
     Row { keys: "recallMessageEnable", agrees: "true", reason: "delayed messages can always be recalled" },
-    Row { keys: "defaultPopShareQueueNum", agrees: "-1", reason: "consumers pop all queues, unless mqadmin's setConsumeMode has set a number for their group" },
+    Row { keys: "defaultPopShareQueueNum", agrees: "-1", reason: "consumers pop all queues, unless mqadmin's setConsumeMode has \
+        set a number for their consumer group" },
     Row { keys: "serverLoadBalancerEnable", agrees: "true", reason: "the broker assigns queues to every consumer that asks for that" },
     Row { keys: "enableRetryTopicV2", agrees: "false", reason: "the retries of a popped topic are in %RETRY%group_topic" },
     Row { keys: "priorityOrderAsc", agrees: "true", reason: "a higher number is always a higher priority" },
@@ -44,11 +47,13 @@ static ROWS: &[Row] = &[
     Row { keys: "useTLS tls.enable tls.server.authClient tls.client.authServer", agrees: "false", reason: "`tls` and `tls_client_auth` decide about TLS on all connections" },
     Row { keys: "tls.test.mode.enable", agrees: "false", reason: "there is no test mode; `raftmq cert` creates certificates" },
     Row { keys: "tls.server.keyPassword tls.client.keyPassword", agrees: NO_VALUE, reason: "the key's file must not have a password" },
-    Row { keys: "tls.client.*", agrees: "", reason: "a node uses its one certificate and authority as a client too" },
-    Row { keys: "tls.config.file", agrees: NO_VALUE, reason: "other files are not followed; import that one together with this one" },
+    Row { keys: "tls.client.*", agrees: "", reason: "a node uses the same certificate and certificate authority when it connects \
+        as a client" },
+    Row { keys: "tls.config.file", agrees: NO_VALUE, reason: "the import does not follow references to other files; name both \
+        files in the same command" },
     Row { keys: "initAuthenticationUser *Whitelist authConfigPath", agrees: NO_VALUE, reason: "users and their rights are not settings; see `raftmq user`" },
     Row { keys: "authentication* authorization* innerClientAuthenticationCredentials migrateAuthFromV1Enabled userCache* aclCache* stateful*", agrees: "",
-          reason: "the group keeps its users in its log, and checks them in one way" },
+          reason: "the broker group keeps its users in its log, and has only one way to check them" },
     Row { keys: "metricsExporterType", agrees: "DISABLE", reason: "metrics are always at /metrics of the `admin` address, for Prometheus only" },
     Row { keys: "metric* *Metrics *Stats *Stat accountStats* maxStatsIdleTimeInMinutes estimateAccumulation commercial*", agrees: "",
           reason: "metrics are always at /metrics of the `admin` address" },
@@ -56,13 +61,13 @@ static ROWS: &[Row] = &[
           reason: "set `archive` to keep old messages in object storage; it cannot read a tiered store" },
     Row { keys: "coldData* coldCtr* *ColdReadThreshold usePIDColdCtrStrategy", agrees: "", reason: "`backlog_read_percent` limits the reading of old messages" },
     Row { keys: "pop* enablePop* *PopLog revive* maxPopPollingSize initPopOffset* loadBalance* appendAckAsync appendCkAsync", agrees: "",
-          reason: "the leases of popped messages are in the group's log, and need no tuning" },
+          reason: "the leases of popped messages are in the broker group's log, and need no tuning" },
     Row { keys: "*Thread* *Threads *PoolQueueCapacity waitTimeMillsIn* brokerFastFailureEnable *SemaphoreValue *Lock* putMessageTimeout", agrees: "",
           reason: "there are no pools of threads with queues; `threads` and `busy_after_ms` come closest" },
     Row { keys: "ha* brokerIP2 dLegerGroup enableBatchPush enableController* controller* jRaft* *InSync* totalReplicas inSyncReplicas slaveTimeout \
                  *ActingMaster enableRemoteEscape enableElectUncleanMaster brokerElectionPriority notifyBrokerRoleChanged offsetCheckInSlave \
                  skipPreOnline syncFromLastFile syncBroker* syncController* checkSyncStateSetPeriod duplicationEnable", agrees: "",
-          reason: "each group replicates by Raft, and acknowledges what a majority has stored" },
+          reason: "each broker group replicates by Raft, and acknowledges what a majority has stored" },
     Row { keys: "register* compressedRegister forceRegister brokerHeartbeatInterval *NotActive* sendHeartbeatTimeoutMillis compatibleWithOldNameSrv \
                  enableSplitRegistration enableSingleTopicRegister deleteTopicWithBrokerRegistration", agrees: "",
           reason: "brokers register with the name servers as often as their failover needs" },

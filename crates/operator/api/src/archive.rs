@@ -4,25 +4,25 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Show the archive as each member sees it, each broker's leader first
+/// Show the archive as each member sees it. The leader of each broker group comes first
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListArchives {
-    /// Only this broker
+    /// Only this broker group
     #[arg(long)]
     pub broker: Option<String>,
 }
 
-/// Let a restored or recovered broker delete the expired objects of its predecessors
+/// Allow a restored or recovered broker group to delete the expired objects that the old broker group has archived
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOverArchive {
-    /// Only on this broker. Default: on all that have an archive
+    /// Only on this broker group. Default: all that have an archive
     #[arg(long)]
     pub broker: Option<String>,
 }
 
-/// The archive of a broker, as one member sees it.
+/// The archive of a broker group, as one member sees it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Archive {
     pub broker: String,
@@ -35,7 +35,7 @@ pub struct Archive {
     pub oldest_ms: Option<i64>,
     /// The size of the complete segments that wait for their upload.
     pub lag_bytes: u64,
-    /// The age of the last message in the first of them, or null if that is not known yet.
+    /// The age of the last message in the first segment that waits for its upload, or null if that is not known yet.
     pub lag_ms: Option<u64>,
     /// The size of the segments that stay on the disks because no second member has found their objects.
     /// It is null if the node's release does not report it.
@@ -45,7 +45,7 @@ pub struct Archive {
     pub usable: Option<bool>,
     /// The reasons why the member cannot use the archive now.
     pub problems: Vec<String>,
-    /// The ids of the earlier groups whose objects the broker reads, but does not delete.
+    /// The ids of the earlier broker groups whose objects this broker group reads, but does not delete.
     pub predecessors: Vec<String>,
     /// The objects that the member has uploaded since its start.
     pub uploads: u64,
@@ -66,6 +66,6 @@ pub struct ArchiveCache {
     pub cached_bytes: u64,
     pub reads: u64,
     pub failed_reads: u64,
-    /// A sentence for each object that it has found corrupt or missing.
+    /// A sentence for each object that the member has found corrupt or missing.
     pub damages: Vec<String>,
 }

@@ -8,21 +8,21 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListClients {
-    /// Only clients whose id, group or address contains this text, in any case
+    /// Only clients whose id, address, producer group or consumer group contains this text, ignoring case
     #[arg(long)]
     pub search: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as version; a leading - puts the largest first
+    /// Sort by this column of the table, such as version. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
 
-/// A client as a member of one group.
+/// A client as a member of one producer group or consumer group.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Client {
     pub id: String,

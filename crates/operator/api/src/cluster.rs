@@ -7,31 +7,31 @@ use utoipa::ToSchema;
 use crate::archive::Archive;
 use crate::messages::GetMessage;
 
-/// Show all brokers with their members, the throughput, and what needs attention
+/// Show all broker groups with their members, the throughput, and the problems that need attention
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct GetOverview {}
 
-/// List the brokers with their leaders
+/// List the broker groups with their leaders
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListBrokers {}
 
-/// Show a broker with its members
+/// Show a broker group with its members
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetBroker {
     pub broker: String,
 }
 
-/// Add, promote, demote, remove or replace a member of a broker
+/// Add, promote, demote, remove or replace a member of a broker group
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetMember {
     pub broker: String,
     pub node: u64,
     pub role: MemberRole,
-    /// The node that leaves once this one votes
+    /// The old node, which leaves as soon as the new node is a voter
     pub replaces: Option<u64>,
     /// Make the change even if too few of the remaining voters answer
     #[serde(default)]
@@ -47,7 +47,7 @@ pub enum MemberRole {
     Removed,
 }
 
-/// Make a node the leader of a broker
+/// Make a node the leader of a broker group
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransferLeadership {
@@ -55,19 +55,19 @@ pub struct TransferLeadership {
     pub node: u64,
 }
 
-/// Let a broker use the features of the release that all its members run
+/// Enable the features of the new release after all members of a broker group have been upgraded
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FinishUpgrade {
     pub broker: String,
 }
 
-/// Move the leadership of all brokers off a node
+/// Move all leaders from a node to other nodes
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct StepDown {
     pub node: u64,
-    /// Only this broker
+    /// Only this broker group
     #[arg(long)]
     pub broker: Option<String>,
 }
@@ -101,14 +101,14 @@ pub struct Finding {
     pub severity: Severity,
     pub text: String,
     pub remedy: String,
-    /// The broker that it is about.
+    /// The broker group that the finding is about.
     pub broker: Option<String>,
-    /// The consumer group that it is about.
+    /// The consumer group that the finding is about.
     pub group: Option<String>,
-    /// The message that it is about.
+    /// The message that the finding is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<GetMessage>,
-    /// The step with which an operator begins, if there is a better one than a look at the broker or the consumer group.
+    /// The first step that an operator should take. Without it, begin by examining the broker group or the consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_step: Option<NextStep>,
 }
@@ -189,12 +189,12 @@ pub struct Member {
     pub node: u64,
     pub state: MemberState,
     pub votes: bool,
-    /// The number of log entries that it lacks.
+    /// The number of log entries that the member lacks.
     pub lag: Option<u64>,
-    /// How far its clock is ahead of the leader's, at least.
+    /// The member's clock is ahead of the leader's clock by at least this time.
     pub clock_ahead_ms: Option<i64>,
     pub disk: Option<Disk>,
-    /// Null if it has no archive, or does not report.
+    /// Null if the member has no archive, or does not report on it.
     pub archive: Option<Archive>,
     pub version: Option<String>,
     pub client_address: Option<String>,
@@ -208,9 +208,9 @@ pub enum MemberState {
     Leader,
     Follower,
     Learner,
-    /// It runs, but hears no leader.
+    /// The member is running, but has no contact with a leader.
     Leaderless,
-    /// It does not answer. Tables and pages call it down.
+    /// The member does not answer. Tables and the web UI show this state as down.
     #[default]
     Absent,
 }

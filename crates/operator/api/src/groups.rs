@@ -13,20 +13,20 @@ use crate::cluster::Finding;
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListGroups {
-    /// Only names that contain this text, in any case
+    /// Only names that contain this text, ignoring case
     #[arg(long)]
     pub search: Option<String>,
     /// Only consumer groups that have unconsumed messages
     #[arg(long)]
     #[serde(default)]
     pub lagging: bool,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as lag-in-time; a leading - puts the largest first
+    /// Sort by this column of the table, such as lag-in-time. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -43,10 +43,10 @@ pub struct GetGroup {
 #[serde(deny_unknown_fields)]
 pub struct CreateGroup {
     pub group: String,
-    /// The number of retries after which a message becomes a dead letter, unless the consumer sets another. Default: 16
+    /// The number of retries after which a message becomes a dead letter, unless the consumer sets its own limit. Default: 16
     #[arg(long)]
     pub max_retries: Option<u32>,
-    /// gRPC consumers get the messages of each queue in order. Default: false
+    /// Whether gRPC consumers get the messages of each queue in order. Default: false
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
@@ -54,15 +54,16 @@ pub struct CreateGroup {
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
-    /// An attribute as NAME=VALUE, such as lite.bind.topic=Chats; NAME= removes it
+    /// An attribute as NAME=VALUE, such as lite.bind.topic=Chats. NAME= removes the attribute
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
-    /// Make it a lane of this base group, which then no longer gets the messages that the lane's rule matches
+    /// Create the consumer group as a lane of this base consumer group. The lane gets the messages that match its rule, and the base
+    /// consumer group gets the rest
     #[arg(long, value_name = "BASE_GROUP")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_of: Option<String>,
-    /// The messages of the lane: a percentage of the keys such as 5%, or an SQL92 expression such as "env = 'test'"
+    /// The rule that selects the lane's messages: a percentage of the keys such as 5%, or an SQL92 expression such as "env = 'test'"
     #[arg(long, value_name = "RULE")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_rule: Option<String>,
@@ -70,26 +71,26 @@ pub struct CreateGroup {
     #[arg(long, value_name = "DURATION")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_idle_time: Option<String>,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(long)]
     pub broker: Option<String>,
 }
 
-/// Change a consumer group; values that are not given stay as they are
+/// Change a consumer group. Values that you leave out do not change
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeGroup {
     pub group: String,
-    /// The consumer group gets messages
+    /// Whether the consumer group may receive messages
     #[arg(long, value_name = "true|false")]
     pub enabled: Option<bool>,
-    /// The consumer group may consume in broadcasting mode
+    /// Whether the consumer group may consume in broadcasting mode
     #[arg(long, value_name = "true|false")]
     pub may_broadcast: Option<bool>,
-    /// The number of retries after which a message becomes a dead letter, unless the consumer sets another
+    /// The number of retries after which a message becomes a dead letter, unless the consumer sets its own limit
     #[arg(long)]
     pub max_retries: Option<u32>,
-    /// gRPC consumers get the messages of each queue in order
+    /// Whether gRPC consumers get the messages of each queue in order
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
@@ -97,15 +98,15 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
-    /// An attribute as NAME=VALUE, such as lite.bind.topic=Chats; NAME= removes it
+    /// An attribute as NAME=VALUE, such as lite.bind.topic=Chats. NAME= removes the attribute
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
-    /// The number of messages a second that all its consumers together get at most; 0 removes the limit
+    /// The most messages per second that all consumers of the consumer group get together. 0 removes the limit
     #[arg(long, value_name = "MESSAGES")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
-    /// The consumers get no messages and no errors, as if there were no messages
+    /// Whether delivery is paused. Paused consumers get no messages and no errors
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
@@ -117,7 +118,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "CLIENT_ID")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub undrain: Vec<String>,
-    /// The rule of a lane for the messages that are stored from now on: a percentage such as 50%, or an SQL92 expression
+    /// The lane's new rule, which applies to messages stored from now on: a percentage such as 50%, or an SQL92 expression
     #[arg(long, value_name = "RULE")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_rule: Option<String>,
@@ -125,11 +126,11 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "DURATION")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_idle_time: Option<String>,
-    /// End the lane for good, and give its unconsumed messages to its base group
+    /// End the lane permanently, and give its unconsumed messages to its base consumer group
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_lane: bool,
-    /// Only on this broker. Default: on all that have the consumer group
+    /// Only on this broker group. Default: all that have the consumer group
     #[arg(long)]
     pub broker: Option<String>,
 }
@@ -139,27 +140,27 @@ pub struct ChangeGroup {
 #[serde(deny_unknown_fields)]
 pub struct DeleteGroup {
     pub group: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(long)]
     pub broker: Option<String>,
 }
 
-/// Move the offsets of a consumer group in a topic; its consumers may keep running
+/// Move the offsets of a consumer group in a topic. The consumers may keep running
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ResetOffsets {
     pub group: String,
     pub topic: String,
-    /// `first`, `last`, a time such as 2026-03-01T14:30, an age such as 15m, or an offset of the given queue
+    /// The new position: `first`, `last`, a time such as 2026-03-01T14:30, an age such as 15m, or an offset in the given queue
     #[arg(long, value_name = "POSITION")]
     pub to: String,
-    /// Only this broker
+    /// Only this broker group
     #[arg(long)]
     pub broker: Option<String>,
     /// Only this queue
     #[arg(skip)]
     pub queue: Option<u32>,
-    /// Only this lite topic of a consumer group that is bound to the topic
+    /// Only this lite topic. The consumer group must be bound to the topic
     #[arg(long, value_name = "NAME")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite_topic: Option<String>,
@@ -169,20 +170,20 @@ pub struct ResetOffsets {
     pub preview: bool,
 }
 
-/// Give a consumer group the offsets of another one
+/// Copy the offsets of one consumer group to another consumer group
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct CopyOffsets {
     /// The consumer group whose offsets are copied
     pub source: String,
-    /// The consumer group that gets them; it is created if necessary
+    /// The consumer group that gets the offsets. It is created if necessary
     pub group: String,
     /// Only this topic
     #[arg(long)]
     pub topic: Option<String>,
 }
 
-/// Delete the offsets that a consumer group has in a topic which it no longer reads
+/// Delete a consumer group's offsets for a topic that the consumer group no longer reads
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteOffsets {
@@ -190,7 +191,7 @@ pub struct DeleteOffsets {
     pub topic: String,
 }
 
-/// Give up the deferred messages of a consumer group, which wait for a consumer whose subscription matches them
+/// Discard the deferred messages of a consumer group. A deferred message waits for a consumer whose subscription matches it
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct DiscardDeferred {
@@ -200,14 +201,14 @@ pub struct DiscardDeferred {
     pub topic: Option<String>,
 }
 
-/// Give up the broadcasting consumers of a consumer group that have stopped. Removing queues then does not wait for them, and they count as new consumers if they return
+/// Forget the stopped consumers of a broadcasting consumer group, so that the removal of queues does not wait for them. If they return, they count as new consumers
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetStopped {
     pub group: String,
 }
 
-/// A consumer group on all its brokers.
+/// A consumer group on all its broker groups.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct GroupSummary {
     pub name: String,
@@ -219,7 +220,7 @@ pub struct GroupSummary {
     pub lag_ms: u64,
     /// The messages in the dead-letter topic, including those that were resent.
     pub dead_letters: u64,
-    /// The dead letters that were resent; null until the broker has counted them.
+    /// The dead letters that were resent; null until the broker group has counted them.
     pub resent_dead_letters: Option<u64>,
     /// The time of the newest dead letter, unless it was resent.
     pub last_dead_letter_ms: Option<i64>,
@@ -247,7 +248,7 @@ pub struct GroupSummary {
     pub unordered_topics: Vec<String>,
 }
 
-/// A consumer group that gets a part of the messages of its base group.
+/// A consumer group that gets a part of the messages of its base consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Lane {
     pub name: String,
@@ -257,7 +258,7 @@ pub struct Lane {
     /// The time without consumers after which the lane ends.
     pub idle_ms: Option<u64>,
     pub has_ended: bool,
-    /// True if the lane has ended and still has a lag. Only the list of a base group's lanes sets this.
+    /// True if the lane has ended and still has a lag. Only the list of a base consumer group's lanes sets this.
     #[serde(default)]
     pub is_handing_back: bool,
 }
@@ -285,16 +286,16 @@ pub struct Group {
     pub priority_factor: Option<u64>,
     #[serde(default)]
     pub attributes: BTreeMap<String, String>,
-    /// The messages a second that the group's topics get, as the average of the last minute.
+    /// The messages a second that the consumer group's topics get, as the average of the last minute.
     pub stored_per_second: f64,
-    /// The messages a second that the consumers get, likewise; null if a leader has not answered.
+    /// The messages a second that the consumers get, as the average of the last minute; null if a leader has not answered.
     pub consumed_per_second: Option<f64>,
     /// The time until the lag is gone, if it keeps falling as in the last minute; null if it does not fall.
     pub catch_up_ms: Option<u64>,
     /// The messages that are popped and not acknowledged.
     #[serde(default)]
     pub in_flight: u64,
-    /// The topics that the group pops.
+    /// The topics that the consumer group pops.
     #[serde(default)]
     pub popped_topics: Vec<String>,
     /// The topics whose queues have changed, and in which orderly consumers have to finish the older messages first.
@@ -302,7 +303,7 @@ pub struct Group {
     pub held_topics: Vec<String>,
     pub clients: Vec<Client>,
     pub subscriptions: Vec<Subscription>,
-    /// The lanes of which this consumer group is the base group, in the order in which their rules are tried.
+    /// The lanes of this consumer group, in the order in which their rules are tried.
     #[serde(default)]
     pub lanes: Vec<Lane>,
     /// The connected consumers that are being drained.
@@ -315,7 +316,7 @@ pub struct Group {
     pub conflicts: Vec<Vec<String>>,
     /// The topics whose permission keeps consumers from reading.
     pub unreadable_topics: Vec<String>,
-    /// Up to 2,048 queues of each broker, those with the largest lag first.
+    /// Up to 2,048 queues of each broker group, those with the largest lag first.
     pub queues: Vec<QueueProgress>,
     /// The lag of the last hour, oldest first.
     pub history: Vec<LagSample>,
@@ -337,11 +338,11 @@ pub struct QueueProgress {
     pub topic: String,
     pub broker: String,
     pub queue: u32,
-    /// The name, if this is a lite topic or a light queue. Each broker lists up to 100 of these.
+    /// The name, if this is a lite topic or a light queue. Each broker group lists up to 100 of these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite_topic: Option<String>,
     pub max_offset: u64,
-    /// The offset of the next message that the group consumes; null before its first commit.
+    /// The offset of the next message that the consumer group consumes; null before its first commit.
     pub committed: Option<u64>,
     pub lag: u64,
     pub lag_ms: u64,
@@ -368,9 +369,9 @@ pub struct LagSample {
 /// The effect of a reset.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Reset {
-    /// The number of consumed messages that the group gets again.
+    /// The number of consumed messages that the consumer group gets again.
     pub repeated: u64,
-    /// The number of unconsumed messages that the group never gets.
+    /// The number of unconsumed messages that the consumer group never gets.
     pub skipped: u64,
     pub queues: Vec<QueueReset>,
 }
@@ -379,7 +380,7 @@ pub struct Reset {
 pub struct QueueReset {
     pub broker: String,
     pub queue: u32,
-    /// The name, if this is a lite topic or a light queue. Each broker lists up to 100 of these.
+    /// The name, if this is a lite topic or a light queue. Each broker group lists up to 100 of these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite_topic: Option<String>,
     pub before: Option<u64>,

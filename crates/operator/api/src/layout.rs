@@ -9,7 +9,7 @@ use crate::table::{Cell, Link, Row};
 /// A new broker group has this many replicas, unless the operator names another number.
 pub const DEFAULT_REPLICAS: u32 = 3;
 
-/// Show the nodes, the places of the broker groups, and the progress of the last change of this layout
+/// Show which nodes have a replica of which broker group (the layout), and the progress of the last layout change
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct GetLayout {}
@@ -20,10 +20,10 @@ pub struct GetLayout {}
 pub struct AddBroker {
     /// The name of the new broker group, such as broker-b
     pub broker: String,
-    /// The number of nodes that vote in the broker group. Default: 3
+    /// The number of voters of the broker group. Default: 3
     #[arg(long)]
     pub replicas: Option<u32>,
-    /// The client port, which has to be one of those in the nodes' setting group_ports. Default: the first free one
+    /// The client port, which must be in the range of the nodes' setting group_ports. Default: the first free port
     #[arg(long)]
     pub port: Option<u16>,
     /// Only show the plan
@@ -32,16 +32,16 @@ pub struct AddBroker {
     pub preview: bool,
 }
 
-/// Move the topics, delayed messages and dead letters of a broker group to the others, and delete it when it is consumed
+/// Move the topics, delayed messages and dead letters of a broker group to the other broker groups. The broker group is deleted when its messages have been consumed
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct RetireBroker {
     /// The name of the broker group
     pub broker: String,
-    /// The broker group that gets the topics that no other one has. Default: the first broker group
+    /// The broker group that gets the topics which exist only on the retired broker group. Default: the first broker group
     #[arg(long, value_name = "BROKER")]
     pub to: Option<String>,
-    /// Give the broker group up if it has no leader. All its messages are lost
+    /// Delete the broker group even if it has no leader. All its messages are lost
     #[arg(long)]
     #[serde(default)]
     pub force: bool,
@@ -51,7 +51,7 @@ pub struct RetireBroker {
     pub preview: bool,
 }
 
-/// Change the number of a topic's queues, and keep the order of each key
+/// Change the number of a topic's queues, while messages with the same key stay in order
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ResizeTopic {
@@ -59,7 +59,7 @@ pub struct ResizeTopic {
     /// The new number of queues on each broker group that has the topic
     #[arg(long)]
     pub queues: u32,
-    /// Do not keep the order. No consumer waits then, and all queues keep getting messages
+    /// Do not keep messages in order. Consumers then do not wait, and all queues keep getting messages
     #[arg(long)]
     #[serde(default)]
     pub ignore_order: bool,
@@ -69,7 +69,7 @@ pub struct ResizeTopic {
     pub preview: bool,
 }
 
-/// Give a topic queues on further broker groups, and keep the order of each key
+/// Extend a topic to more broker groups, while messages with the same key stay in order
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct SpreadTopic {
@@ -78,7 +78,7 @@ pub struct SpreadTopic {
     #[arg(long, value_name = "BROKER", value_delimiter = ',')]
     #[serde(default)]
     pub to: Vec<String>,
-    /// Do not keep the order. No consumer waits then, and all queues keep getting messages
+    /// Do not keep messages in order. Consumers then do not wait, and all queues keep getting messages
     #[arg(long)]
     #[serde(default)]
     pub ignore_order: bool,
@@ -92,7 +92,7 @@ pub struct SpreadTopic {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct Rebalance {
-    /// First give each broker group at least this many nodes that vote
+    /// First give each broker group at least this many voters
     #[arg(long)]
     pub replicas: Option<u32>,
     /// Only show the plan
@@ -105,9 +105,9 @@ pub struct Rebalance {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct DecommissionNode {
-    /// The number of the node
+    /// The id of the node
     pub node: u64,
-    /// Let a broker group lose its replica if no other node can take it
+    /// If no other node can take a replica, continue with one replica fewer
     #[arg(long)]
     #[serde(default)]
     pub fewer_replicas: bool,
@@ -117,7 +117,7 @@ pub struct DecommissionNode {
     pub preview: bool,
 }
 
-/// Stop the running change of the layout. The steps that are done stay done
+/// Stop the running layout change. Completed steps are not undone
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct CancelLayoutChange {}

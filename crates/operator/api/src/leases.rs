@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::pending::Content;
 
-/// Choose whether a consumer group pulls or pops a topic; this applies to consumers that let the broker assign their queues
+/// Choose whether a consumer group pulls or pops a topic. This applies to consumers that let the broker assign their queues
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct SetRequestMode {
@@ -28,20 +28,20 @@ pub enum RequestMode {
 #[serde(deny_unknown_fields)]
 pub struct ListInFlight {
     pub group: String,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as attempts; a leading - puts the largest first
+    /// Sort by this column of the table, such as attempts. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct InFlightMessage {
-    /// The popped topic, or the group's retry topic for it.
+    /// The popped topic, or the consumer group's retry topic for it.
     pub topic: String,
     pub broker: String,
     pub queue: u32,
@@ -67,7 +67,7 @@ pub struct InFlightMessage {
     pub content: Option<Content>,
 }
 
-/// End the lease of a message in flight without asking its consumer
+/// Release or acknowledge a popped message without asking its consumer
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EndLease {

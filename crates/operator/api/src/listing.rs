@@ -111,7 +111,7 @@ impl Request {
         let after = parameters.remove("after").unwrap_or_default();
         let after = after.as_str().unwrap_or("0");
         let first: usize = after.parse().map_err(|_| {
-            let remedy = "pass the value that the previous page has named";
+            let remedy = "pass the value that the previous page returned";
             ProblemKind::Invalid.with(format!("after is {}: {remedy}", quoted(after)))
         })?;
         let has_names = matches!(

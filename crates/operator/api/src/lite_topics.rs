@@ -4,35 +4,35 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// List the lite topics of a parent, or the light queues
+/// List the lite topics of a parent topic, or the light queues
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListLiteTopics {
-    /// The parent. Without it, the light queues are listed
+    /// The parent topic. If you leave it out, the light queues are listed
     pub topic: Option<String>,
-    /// Only the one with exactly this name
+    /// Only the lite topic or light queue with exactly this name
     #[arg(long)]
     pub name: Option<String>,
-    /// Show the offset and the lag of this consumer group, and only its subscribers
+    /// Show the offset and the lag of this consumer group, and list only subscribers from this consumer group
     #[arg(long)]
     pub group: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as lag; a leading - puts the largest first
+    /// Sort by this column of the table, such as lag. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
 
-/// A lite topic or a light queue on one broker.
+/// A lite topic or a light queue on one broker group.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct LiteTopic {
     pub name: String,
     pub broker: String,
-    /// The place in the broker's list. A later lite topic may get it again.
+    /// The position in the broker group's list. A later lite topic may get the same number.
     pub number: u32,
     pub min_offset: u64,
     pub max_offset: u64,
@@ -42,6 +42,6 @@ pub struct LiteTopic {
     pub subscribers: Vec<String>,
     /// The offset of the consumer group; null before it has begun.
     pub committed: Option<u64>,
-    /// Null without a consumer group, or if that has neither begun this one nor subscribes to it.
+    /// Null if no consumer group is given, or if the consumer group has neither read this lite topic nor subscribed to it.
     pub lag: Option<u64>,
 }

@@ -17,7 +17,7 @@ use crate::tr;
 #[serde(deny_unknown_fields)]
 pub struct ListMessages {
     pub topic: String,
-    /// Only this broker
+    /// Only this broker group
     #[arg(long)]
     pub broker: Option<String>,
     /// Only this queue
@@ -26,14 +26,14 @@ pub struct ListMessages {
     /// Only this lite topic of the topic
     #[arg(long, value_name = "NAME")]
     pub lite_topic: Option<String>,
-    /// Start at `first`, at a queue offset, at a time such as 2026-03-01T14:30, or at an age such as 15m. Default: `last`, which
-    /// lists the newest message first
+    /// Where to start: `first`, a queue offset, a time such as 2026-03-01T14:30, or an age such as 15m. Default: `last`, which lists the
+    /// newest message first
     #[arg(long, value_name = "POSITION")]
     pub from: Option<String>,
     /// Only messages that were stored up to this time or age
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Only messages with this tag, or with one of several as in 'new || paid'
+    /// Only messages with this tag, or with one of several tags as in 'new || paid'
     #[arg(long)]
     pub tag: Option<String>,
     /// Only messages whose properties match this SQL92 expression
@@ -42,13 +42,13 @@ pub struct ListMessages {
     /// Only messages whose keys or body contain this text
     #[arg(long)]
     pub containing: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as size; a leading - puts the largest first
+    /// Sort by this column of the table, such as size. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -72,10 +72,10 @@ pub struct SearchMessages {
     /// Only messages that were stored up to this time or age
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Sort by this column of the table, such as topic; a leading - puts the largest first
+    /// Sort by this column of the table, such as topic. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -107,7 +107,7 @@ pub struct SendMessage {
     pub properties: Vec<String>,
     /// Deliver the message after this time, such as 30s or 2h
     pub delay: Option<String>,
-    /// The priority, from 0 on, in a topic with message.type=PRIORITY. Higher ones are popped first
+    /// The priority, 0 or higher, in a topic with message.type=PRIORITY. Messages with a higher priority are popped first
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u32>,
     /// The lite topic, in a topic with message.type=LITE
@@ -139,18 +139,18 @@ pub struct ListDeadLetters {
     /// Only messages whose keys or body contain this text
     #[arg(long)]
     pub containing: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as topic; a leading - puts the largest first
+    /// Sort by this column of the table, such as topic. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
 
-/// Deliver dead letters to their consumer group again; other consumer groups do not get them
+/// Deliver dead letters to their consumer group again. Other consumer groups do not get them
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ResendDeadLetters {
@@ -163,11 +163,11 @@ pub struct ResendDeadLetters {
     #[arg(long)]
     #[serde(default)]
     pub all: bool,
-    /// With `all`: only those with this text in a key or in the body. Upper and lower case differ
+    /// With `all`: resend only the dead letters whose keys or body contain this text. The search is case-sensitive
     #[arg(long, requires = "all")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub containing: Option<String>,
-    /// Continue with `all` after this position, which the previous answer has named
+    /// With `all`: continue at this position, which the previous response returned
     #[arg(skip)]
     pub after: Option<String>,
 }
@@ -179,7 +179,7 @@ pub struct Resent {
     pub skipped: u64,
     /// The dead letters that `all` could not resend.
     pub failed: u64,
-    /// The position of the first of these, and the reason.
+    /// The position of the first dead letter that could not be resent, and the reason.
     pub first_failure: Option<String>,
     /// The value of the parameter `after` with which the action goes on, or null if it is complete.
     pub after: Option<String>,
@@ -219,7 +219,7 @@ pub struct Message {
     pub broker: String,
     pub queue: u32,
     pub offset: u64,
-    /// The position in the broker's log.
+    /// The position in the broker group's log.
     pub physical_offset: u64,
     /// The id from the producer, or else the offset message id.
     pub id: String,
@@ -316,7 +316,7 @@ impl Body {
 pub struct MessageDetails {
     #[serde(flatten)]
     pub message: Message,
-    /// The groups that consume the topic.
+    /// The consumer groups that consume the topic.
     pub consumption: Vec<Consumption>,
     /// The events of the message and its copies, the oldest first.
     #[serde(default)]
@@ -336,7 +336,7 @@ pub struct Event {
     pub consumer: Option<String>,
     /// The message or copy that was stored at this time.
     pub message: Option<GetMessage>,
-    /// The lane or the base group that gets the message instead of this consumer group.
+    /// The lane or the base consumer group that gets the message instead of this consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// True if the message waits because it is deferred.
@@ -396,7 +396,7 @@ pub enum EventKind {
 pub struct Consumption {
     pub group: String,
     pub state: ConsumptionState,
-    /// The lane or the base group that gets the message instead of this consumer group.
+    /// The lane or the base consumer group that gets the message instead of this consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// True if the message waits for a consumer whose subscription matches it.
@@ -413,19 +413,19 @@ pub struct Consumption {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ConsumptionState {
-    /// The group's offset is past the message. A reset or a late start has the same effect.
+    /// The consumer group's offset is past the message. A reset or a late start has the same effect.
     Consumed,
-    /// The group's present subscription excludes the message.
+    /// The consumer group's present subscription excludes the message.
     Filtered,
     Waiting,
-    /// The group broadcasts, or the search for the message's retries could not be completed.
+    /// The consumer group broadcasts, or the search for the message's retries could not be completed.
     #[default]
     Unknown,
     /// A consumer has popped the message, and has not acknowledged it.
     InFlight,
-    /// A delivery has failed, and the group gets the message again.
+    /// A delivery has failed, and the consumer group gets the message again.
     Retrying,
-    /// The message is a dead letter of the group.
+    /// The message is a dead letter of the consumer group.
     Dead,
 }
 

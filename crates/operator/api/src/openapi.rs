@@ -18,7 +18,7 @@ pub fn openapi() -> Value {
     }
     let mut schemas: Map<_, _> = named.into_iter().map(|(name, schema)| (name, json!(schema))).collect();
     let warnings = json!({
-        "description": "Names the brokers whose part of the result is missing. Absent if the result is complete.",
+        "description": "Names the broker groups whose part of the result is missing. Absent if the result is complete.",
         "type": "array",
         "items": { "type": "string" },
     });
@@ -88,7 +88,7 @@ impl Permission {
             Self::Role(role) => format!("the role {}", name_of(&role)),
             Self::Topic(actions) => format!("{} on the topic", names(actions)),
             Self::Group(actions) => {
-                format!("{} on the consumer groups and the topic that it names", names(actions))
+                format!("{} on the named consumer groups and topic", names(actions))
             }
             Self::DeadLetters => format!("{} on the dead-letter topic", names(Self::READ)),
             Self::ReadableTopics => format!("{} on the topics of the results", names(Self::READ)),

@@ -75,6 +75,6 @@ pub fn page_size(limit: Option<u32>) -> Result<usize, Problem> {
 pub struct Done {
     /// Says what has happened.
     pub message: String,
-    /// The brokers that have made the change.
+    /// The broker groups that have made the change.
     pub brokers: Vec<String>,
 }

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::messages::{Body, GetMessage};
 
-/// Shows which message a list of pending messages means. It is left out if the caller may not read the message's topic.
+/// The content of a message in a list of pending messages. It is left out if the caller may not read the message's topic.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Content {
     /// The topic to which the producer has sent the message.
@@ -14,13 +14,13 @@ pub struct Content {
     pub tag: Option<String>,
     /// The first eight keys.
     pub keys: Vec<String>,
-    /// Null if the messages before it on its page were too large to read this one too.
+    /// Null if the earlier messages on this page were so large that this body was not read.
     pub body: Option<Body>,
-    /// The place at which the message waits. The details at this place have its timeline.
+    /// The position at which the message waits. Ask for the message at this position to get its timeline.
     pub place: GetMessage,
 }
 
-/// List the delayed messages that are not delivered yet, the next one first
+/// List the delayed messages that are not delivered yet, in the order in which they are due
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListDelayed {
@@ -31,13 +31,13 @@ pub struct ListDelayed {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as topic; a leading - puts the largest first
+    /// Sort by this column of the table, such as topic. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -46,16 +46,16 @@ pub struct ListDelayed {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct CancelDelayed {
-    /// The topic, which may be deleted already
+    /// The topic. You can also name a topic that was deleted
     pub topic: String,
-    /// Only the message with this id, as the list shows it. This message may also have a delay level
+    /// Only the message with this id, as the list shows it. With an id, you can also cancel a message that has a delay level
     #[arg(long)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(long)]
     pub broker: Option<String>,
-    /// Continue after this position, which the previous answer has named
+    /// Continue at this position, which the previous response returned
     #[arg(skip)]
     pub after: Option<String>,
 }
@@ -78,13 +78,13 @@ impl Cancelled {
 #[serde(deny_unknown_fields)]
 pub struct ListRetries {
     pub group: String,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as retries; a leading - puts the largest first
+    /// Sort by this column of the table, such as retries. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -116,13 +116,13 @@ pub struct ListTransactions {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as checks; a leading - puts the largest first
+    /// Sort by this column of the table, such as checks. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -155,7 +155,7 @@ pub struct Transaction {
     pub stored_ms: i64,
     /// The number of times that producers were asked for the outcome.
     pub checks: u32,
-    /// True if a producer of the group is connected and can be asked.
+    /// True if a producer of the producer group is connected and can be asked.
     pub has_producer: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<Content>,

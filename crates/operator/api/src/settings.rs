@@ -14,23 +14,23 @@ pub const TOPIC_RESERVE_TIME: &str = "reserve.time";
 /// In a preview, this value stands for the removal of an attribute.
 pub const REMOVED_ATTRIBUTE: &str = "none";
 
-/// List the settings of the brokers and of the answering node, with their origins and defaults
+/// List the settings of the broker groups and of the answering node, with their origins and defaults
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListSettings {
-    /// Only settings whose key or RocketMQ name contains this text, in any case
+    /// Only settings whose key or RocketMQ name contains this text, ignoring case
     #[arg(long)]
     pub search: Option<String>,
     /// Only settings that do not have their default value
     #[arg(long)]
     #[serde(default)]
     pub changed: bool,
-    /// Sort by this column of the table, such as origin; a leading - puts the largest first
+    /// Sort by this column of the table, such as origin. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
 
-/// Change a setting of running brokers
+/// Change a setting of running broker groups
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeSetting {
@@ -38,20 +38,20 @@ pub struct ChangeSetting {
     pub key: String,
     #[arg(allow_negative_numbers = true)]
     pub value: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(long)]
     pub broker: Option<String>,
 }
 
-/// Count the messages that a shorter retention or the end of expiry_paused would let expire
+/// Count the messages that would expire if you shortened the retention or turned off expiry_paused
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PreviewSetting {
     pub key: String,
     pub value: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     pub broker: Option<String>,
-    /// The topic, if the key is its attribute retention.ms or reserve.time; the value none removes that
+    /// The topic, if the key is the topic attribute retention.ms or reserve.time. The value none removes the attribute
     pub topic: Option<String>,
     /// The topic's new reserve.time, if that changes together with retention.ms
     pub reserve_time: Option<String>,
@@ -61,21 +61,21 @@ pub struct PreviewSetting {
 pub struct Expiry {
     /// The messages that are beyond the new limits. They are deleted with their segments.
     pub messages: u64,
-    /// The part of them that is deleted at once; null if a broker of an earlier release cannot tell.
+    /// The number of expiring messages that are deleted at once; null if a broker group of an earlier release cannot tell.
     #[serde(default)]
     pub at_once: Option<u64>,
-    /// The part of them that lite topics and light queues lose although their topics are kept for longer; null
-    /// if a broker of an earlier release cannot tell.
+    /// The part of them that lite topics and light queues lose although their topics are kept for longer; null if a broker group of an
+    /// earlier release cannot tell.
     #[serde(default)]
     pub in_children_only: Option<u64>,
-    /// The number of deleted topics whose messages could no longer be rescued from the archive, or not all; null if
-    /// a broker of an earlier release cannot tell.
+    /// The number of deleted topics whose messages could no longer be rescued from the archive, or not all; null if a broker group of an
+    /// earlier release cannot tell.
     #[serde(default)]
     pub ended_rescues: Option<u64>,
 }
 
 impl Expiry {
-    /// Returns what stands in for the summary if a broker cannot count, as while its archive is away.
+    /// Returns what stands in for the summary if a broker group cannot count, as while its archive is away.
     pub fn unknown() -> String {
         tr!("answer-it-is-unknown-whether-this")
     }
@@ -106,7 +106,7 @@ impl Expiry {
         self.in_children_only.is_some_and(|count| count > 0)
     }
 
-    /// Adds up the previews of several brokers.
+    /// Adds up the previews of several broker groups.
     pub fn sum(parts: &[Self]) -> Self {
         Self {
             messages: parts.iter().map(|part| part.messages).sum(),
@@ -117,15 +117,15 @@ impl Expiry {
     }
 }
 
-/// A value of a setting. Brokers with different values have one item each.
+/// A value of a setting. If broker groups have different values, each value is a separate item.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Setting {
     pub key: String,
     pub value: String,
     pub default: String,
-    /// `default`, `flag`, `environment`, a file with its line, or `broker` for a value in the broker's log.
+    /// `default`, `flag`, `environment`, a file with its line, or `broker` for a value in the broker group's log.
     pub origin: String,
-    /// The brokers that have this value; empty for a setting of the node, which cannot change while the node runs.
+    /// The broker groups that have this value; empty for a setting of the node, which cannot change while the node runs.
     pub brokers: Vec<String>,
     pub unit: String,
     pub meaning: String,

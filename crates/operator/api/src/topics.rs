@@ -15,7 +15,7 @@ pub const MESSAGE_TYPES: [&str; 6] = ["normal", "fifo", "delay", "transaction", 
 pub const DEFAULT_QUEUES: u32 = 8;
 /// The reason why a change of a light queue is refused.
 pub const LIGHT_QUEUE_HAS_NO_SETTINGS: &str =
-    "a light queue has no settings: change the topics of its messages";
+    "a light queue has no settings: change the topics that store its messages instead";
 
 /// Returns the consequences of creating a topic that other broker groups already have.
 pub fn spread_warning() -> String {
@@ -26,20 +26,20 @@ pub fn spread_warning() -> String {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListTopics {
-    /// Only names that contain this text, in any case
+    /// Only names that contain this text, ignoring case
     #[arg(long)]
     pub search: Option<String>,
     /// Also list retry, dead-letter and system topics
     #[arg(long)]
     #[serde(default)]
     pub all: bool,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as messages; a leading - puts the largest first
+    /// Sort by this column of the table, such as messages. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -56,10 +56,10 @@ pub struct GetTopic {
 #[serde(deny_unknown_fields)]
 pub struct CreateTopic {
     pub topic: String,
-    /// The number of queues on each broker. Default: 8
+    /// The number of queues on each broker group. Default: 8
     #[arg(long)]
     pub queues: Option<u32>,
-    /// Clients have this access to the topic. Default: both
+    /// What clients may do with the topic. Default: both
     #[arg(long)]
     pub permission: Option<TopicPermission>,
     /// Mark the topic as ordered
@@ -70,7 +70,7 @@ pub struct CreateTopic {
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default)]
     pub attributes: Vec<String>,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(long)]
     pub broker: Option<String>,
 }
@@ -111,28 +111,28 @@ impl TopicAttributes {
     }
 }
 
-/// Change a topic; values that are not given stay as they are
+/// Change a topic. Values that you leave out do not change
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ChangeTopic {
     pub topic: String,
-    /// The number of queues on each broker from which consumers read
+    /// The number of queues on each broker group from which consumers read
     #[arg(long)]
     pub read_queues: Option<u32>,
-    /// The number of queues on each broker to which producers send
+    /// The number of queues on each broker group to which producers send
     #[arg(long)]
     pub write_queues: Option<u32>,
-    /// Clients have this access to the topic
+    /// What clients may do with the topic
     #[arg(long)]
     pub permission: Option<TopicPermission>,
-    /// The topic is ordered
+    /// Whether the topic is marked as ordered
     #[arg(long, value_name = "true|false")]
     pub ordered: Option<bool>,
-    /// An attribute as NAME=VALUE; NAME= removes it
+    /// An attribute as NAME=VALUE. NAME= removes the attribute
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default)]
     pub attributes: Vec<String>,
-    /// Only on this broker. Default: on all that have the topic
+    /// Only on this broker group. Default: all that have the topic
     #[arg(long)]
     pub broker: Option<String>,
 }
@@ -142,7 +142,7 @@ pub struct ChangeTopic {
 #[serde(deny_unknown_fields)]
 pub struct DeleteTopic {
     pub topic: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(long)]
     pub broker: Option<String>,
     /// For a topic of dead letters: delete only its messages, and keep the empty topic with its attributes
@@ -161,7 +161,7 @@ pub enum TopicPermission {
     Both,
 }
 
-/// A topic on all its brokers.
+/// A topic on all its broker groups.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct TopicSummary {
     pub name: String,
@@ -177,10 +177,10 @@ pub struct TopicSummary {
     /// The attribute message.type, or NORMAL if the topic has none.
     #[serde(default)]
     pub message_type: Option<String>,
-    /// The shortest retention time of any broker, or -1 for no limit.
+    /// The shortest retention time of any broker group, or -1 for no limit.
     #[serde(default)]
     pub retention_ms: Option<i64>,
-    /// The first 100 consumer groups of each broker that subscribe to the topic or have offsets in it.
+    /// The first 100 consumer groups of each broker group that subscribe to the topic or have offsets in it.
     #[serde(default)]
     pub consumer_groups: Option<Vec<String>>,
 }
@@ -197,16 +197,16 @@ pub struct Topic {
     #[serde(flatten)]
     pub summary: TopicSummary,
     pub configs: Vec<TopicConfig>,
-    /// Up to 1,024 queues of each broker.
+    /// Up to 1,024 queues of each broker group.
     pub queue_offsets: Vec<Queue>,
-    /// Up to 1,000 groups of each broker.
+    /// Up to 1,000 consumer groups of each broker group.
     pub groups: Vec<TopicConsumer>,
     /// The rate of the last hour, oldest first.
     #[serde(default)]
     pub history: Vec<TopicSample>,
 }
 
-/// The settings of a topic on one broker.
+/// The settings of a topic on one broker group.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct TopicConfig {
     pub broker: String,

@@ -23,16 +23,16 @@ pub struct Session {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListUsers {
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(skip)]
     pub broker: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue after this position, which the previous page has named
+    /// Continue at this position, which the previous page returned
     #[arg(long)]
     pub after: Option<String>,
-    /// Sort by this column of the table, such as role; a leading - puts the largest first
+    /// Sort by this column of the table, such as role. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
@@ -42,12 +42,12 @@ pub struct ListUsers {
 #[serde(deny_unknown_fields)]
 pub struct GetUser {
     pub name: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(skip)]
     pub broker: Option<String>,
 }
 
-/// Create or change a user; values that are not given stay as they are
+/// Create or change a user. Values that you leave out do not change
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PutUser {
@@ -64,19 +64,19 @@ pub struct PutUser {
     /// Rules such as `Topic:orders=Pub,Sub`. They replace the earlier permissions for their resources
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<String>,
-    /// Like `allow`. An earlier denial stays until `allow` names its action, or `revoke` its resource
+    /// Rules in the same form as `allow`. An earlier denial stays until `allow` names its action, or `revoke` names its resource
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<String>,
     /// The resources whose permissions and denials are removed
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoke: Vec<String>,
-    /// 0 for any
+    /// 0 means no limit
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u64>,
-    /// 0 for any
+    /// 0 means no limit
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<u64>,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker: Option<String>,
 }
@@ -87,7 +87,7 @@ pub struct PutUser {
 pub struct ImportUsers {
     /// The text of the file
     pub plain_acl: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     pub broker: Option<String>,
 }
 
@@ -101,17 +101,17 @@ impl ImportUsers {
     }
 }
 
-/// Give all broker groups the users and the trusted addresses of one of them
+/// Copy the users and the trusted addresses of one broker group to all other broker groups
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CopyUsers {
-    /// The broker group whose users are right
+    /// The broker group whose users are copied
     pub from: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     pub broker: Option<String>,
 }
 
-/// Show the users and the trusted addresses of one broker
+/// Show the users and the trusted addresses of one broker group
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GetBrokerUsers {
@@ -130,7 +130,7 @@ pub struct BrokerUsers {
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {
     pub name: String,
-    /// Only on this broker. Default: on all
+    /// Only on this broker group. Default: all
     #[arg(skip)]
     pub broker: Option<String>,
 }
@@ -139,14 +139,14 @@ pub struct DeleteUser {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum UserRole {
-    /// No access to the admin API
+    /// No access to the HTTP API and the web UI
     #[default]
     None,
     /// Read states and metrics
     View,
     /// Also change settings, transfer leadership and end transactions
     Operate,
-    /// Everything, on all ports
+    /// Do everything, on all ports
     Own,
 }
 
@@ -159,9 +159,9 @@ pub struct User {
     pub rules: Vec<String>,
     /// The addresses from which the user needs no signature.
     pub trusted_addresses: Vec<String>,
-    /// 0 for any.
+    /// 0 means no limit.
     pub requests_per_second: u64,
-    /// 0 for any.
+    /// 0 means no limit.
     pub bytes_per_second: u64,
     pub brokers: Vec<String>,
 }
@@ -170,13 +170,13 @@ pub struct User {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListAudit {
-    /// Only entries whose user, request or outcome contains this text, in any case
+    /// Only entries whose user, request or outcome contains this text, ignoring case
     #[arg(long)]
     pub search: Option<String>,
-    /// The largest number of items
+    /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Sort by this column of the table, such as user; a leading - puts the largest first
+    /// Sort by this column of the table, such as user. Put - before the name to sort in descending order
     #[arg(long, value_name = "COLUMN", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
