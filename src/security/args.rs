@@ -26,7 +26,7 @@ pub(crate) struct SecurityArgs {
     /// Ask clients for certificates
     #[arg(long, value_name = "none|optional|require", default_value = "none", value_parser = parse_client_auth)]
     pub(crate) tls_client_auth: ClientAuth,
-    /// Check the signature and the permission of every request, with the users of a registered group
+    /// Check the signature and the permission of every request, with the users of a registered broker group
     #[arg(long)]
     pub(crate) acl: bool,
     /// The key that all nodes of the cluster share

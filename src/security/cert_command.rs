@@ -24,7 +24,7 @@ pub(crate) struct CertArgs {
     /// The names and IP addresses by which clients and other nodes reach the node
     #[arg(value_name = "HOST", required_unless_present = "client", conflicts_with = "client", value_parser = parse_host)]
     hosts: Vec<String>,
-    /// The directory of the authority, which is created if needed, and of the new files
+    /// The directory that has the certificate authority, and that gets the new files. A missing certificate authority is created
     #[arg(long, default_value = "security")]
     dir: PathBuf,
     /// The files are NAME.pem and NAME.key. Default: node, or client with --client

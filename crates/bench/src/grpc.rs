@@ -54,7 +54,7 @@ pub(super) struct GrpcArgs {
     /// Messages that a receive asks for
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(i32).range(1..=32))]
     batch: i32,
-    /// Spread sends over this many lite topics. Receives then need a group with lite.sub.wildcard
+    /// Spread sends over this many lite topics. Receives then need a consumer group with lite.sub.wildcard
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     children: Option<u32>,
     /// Duration of the load `wait`

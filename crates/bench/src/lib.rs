@@ -85,7 +85,7 @@ enum BenchMode {
     Queries(queries::QueryArgs),
     /// Send requests to a consumer and wait for its replies
     Requests(requests::RequestArgs),
-    /// Hold many pulls of many groups over many connections and send messages to them
+    /// Hold many pulls of many consumer groups open, and send messages to their topic
     Fanout(fanout::FanoutArgs),
     /// Append to a file, by write calls and through a memory map; needs no server
     Append(append::AppendArgs),
