@@ -541,6 +541,11 @@ fn cause_of_lag(group: &Group) -> Finding {
         .filter(|queue| queue.max_offset > 0 && !queue.topic.starts_with(RETRY_PREFIX))
         .collect();
     let lagging: Vec<_> = used.iter().filter(|queue| queue.lag_ms >= LAG_MS_MIN).collect();
+    let is_minute_old = |sample: &&LagSample| {
+        group.history.last().is_some_and(|latest| sample.time_ms + 60_000 <= latest.time_ms)
+    };
+    let before = group.history.iter().rfind(is_minute_old).or(group.history.first());
+    let is_catching_up = before.is_some_and(|before| before.lag > group.summary.lag);
     match lagging.iter().max_by_key(|queue| queue.lag_ms) {
         None => {
             let retries = retry_topic(&name);
@@ -554,7 +559,7 @@ fn cause_of_lag(group: &Group) -> Finding {
             Finding::new(Warning, tr!("finding-it-is-behind-with-its", behind), remedy)
                 .with_next_step(NextStep::ListRetries)
         }
-        Some(worst) if lagging.len() * 2 <= used.len() => {
+        Some(worst) if lagging.len() * 2 <= used.len() || (used.len() == 1 && !is_catching_up) => {
             let offset = worst.max_offset - worst.lag;
             let holder = match (&worst.locked_by, &worst.consumer) {
                 (Some(id), _) => tr!("finding-which-has-locked", id),
@@ -584,25 +589,16 @@ fn cause_of_lag(group: &Group) -> Finding {
             );
             Finding { message: message_at(worst, offset), ..Finding::new(Warning, text, remedy) }
         }
-        Some(_) => {
-            let minute_ago = group
-                .history
-                .iter()
-                .rev()
-                .find(|sample| sample.time_ms + 60_000 <= group.history[group.history.len() - 1].time_ms);
-            match minute_ago.or(group.history.first()).is_some_and(|before| before.lag > group.summary.lag) {
-                true => Finding::new(
-                    Info,
-                    tr!("finding-it-is-behind-and-is-catching", behind),
-                    tr!("finding-wait-or-add-consumers"),
-                ),
-                false => Finding::new(
-                    Warning,
-                    tr!("finding-it-is-behind-in-most", behind),
-                    tr!("finding-rule-out-fault-of-brokers"),
-                ),
-            }
-        }
+        Some(_) if is_catching_up => Finding::new(
+            Info,
+            tr!("finding-it-is-behind-and-is-catching", behind),
+            tr!("finding-wait-or-add-consumers"),
+        ),
+        Some(_) => Finding::new(
+            Warning,
+            tr!("finding-it-is-behind-in-most", behind),
+            tr!("finding-rule-out-fault-of-brokers"),
+        ),
     }
 }
 
@@ -649,7 +645,7 @@ mod tests {
         assert_eq!(cause(&[0, 0], |_| {}), "");
         assert_eq!(
             cause(&[5, 5], |group| group.summary.consumers = 0),
-            "It is 5m behind, because it has no connected consumer."
+            "The consumer group is 5m behind, because it has no connected consumer."
         );
         assert!(cause(&[5, 5], |group| group.summary.is_enabled = false).contains("because it is disabled"));
         assert!(
@@ -670,6 +666,9 @@ mod tests {
         });
         assert!(partly_resent.ends_with("2 dead letters besides 3 resent."), "{partly_resent}");
         assert!(cause(&[5, 5], |_| {}).contains("too slow"));
+        assert!(cause(&[5], |_| {}).ends_with("The queue a/0 of T waits at offset 95."));
+        let shrinks = |group: &mut Group| group.history.push(LagSample { time_ms: 0, lag: 6 });
+        assert!(cause(&[5], shrinks).contains("catching up"));
         assert!(
             cause(&[5, 5], |group| group.history.push(LagSample { time_ms: 0, lag: 11 }))
                 .contains("catching up")
