@@ -99,7 +99,10 @@ impl TargetArgs {
             return Ok(Target { addresses, ..target });
         }
         if let Some(addresses) = flag {
-            return of_variables(addresses, None, "a flag");
+            return match Target::of_selected_context_with(&addresses, world) {
+                Some(target) => Ok(Target { addresses, ..target }),
+                None => of_variables(addresses, None, "a flag"),
+            };
         }
         if let Some(list) = variable("ADDR") {
             return of_variables(parse_addresses(&list)?, variable("NAMESRV"), "RAFTMQ_CLIENT_ADDR");
@@ -186,6 +189,17 @@ impl Target {
             origin,
             world: World { network, ..world },
         })
+    }
+
+    /// Returns the selected context if it has all these addresses and a login, and the variables give no other login.
+    fn of_selected_context_with(addresses: &[String], world: &World) -> Option<Self> {
+        let contexts = Contexts::read().ok()?;
+        let name = variable("CONTEXT").or(contexts.selected.clone())?;
+        if contexts.get(&name).ok()?.login.is_empty() || !ClientLogin::of_environment().is_empty() {
+            return None;
+        }
+        let target = Self::of_context(&name, None, world).ok()?;
+        addresses.iter().all(|address| target.addresses.contains(address)).then_some(target)
     }
 
     /// Returns the secured node of this host with its own login, if the user may read its files and has no other login.

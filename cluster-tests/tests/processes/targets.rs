@@ -182,6 +182,18 @@ fn variables_precede_the_selected_context_and_that_the_default() {
 }
 
 #[test]
+fn login_of_the_selected_context_goes_only_to_its_own_nodes() {
+    let mut folder = Folder::new();
+    let mut add = folder.command("context add a --addr a:1,a:2");
+    assert!(add.env("RAFTMQ_CLIENT_TOKEN", "ann:12345678").output().unwrap().status.success());
+    folder.expect("context select a", 0, "");
+    folder.expect("context show --addr a:2", 0, "a:2, from the context a, as ann");
+    folder.expect("context show --addr a:2,b:1", 0, "from a flag, without a login");
+    folder.set_variable("RAFTMQ_CLIENT_TOKEN", "bob:12345678");
+    folder.expect("context show --addr a:2", 0, "from a flag, as bob");
+}
+
+#[test]
 fn commands_lose_no_message_unseen() {
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
