@@ -1,4 +1,5 @@
-# Builds the files of a release, and runs them on both architectures. A tag also gets a draft release.
+# Builds the files of a release, and runs them on both architectures. A tag also gets a draft release, and
+# publishes the manual on GitHub Pages.
 name: Release
 on:
   push:
@@ -43,6 +44,30 @@ jobs:
           sudo apt-get update &&
           sudo apt-get install --yes debian-archive-keyring debootstrap python3-venv qemu-user skopeo umoci
       - run: sudo scripts/check/packages
+  site:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+      - run: rustup toolchain install
+      - run: scripts/site --source-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_SHA"
+      - uses: actions/upload-pages-artifact@v4
+        with:
+          path: target/site
+  publish-site:
+    if: github.ref_type == 'tag'
+    needs: [check, site]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deployment.outputs.page_url }}
+    steps:
+      - id: deployment
+        uses: actions/deploy-pages@v4
   draft:
     if: github.ref_type == 'tag'
     needs: check

@@ -1,0 +1,42 @@
+"""Reads the lines and the links of the manual's Markdown files."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+FENCE = re.compile(r"\s*(`{3,}|~{3,})\s*(\S*)")
+NOT_RUN = re.compile(r"\s*<!-- not run: .+ -->")
+CODE_SPAN = re.compile(r"(`+).*?\1")
+LINK = re.compile(
+    r"\]\(\s*<?([^\s<>()]+(?:\([^\s()]*\))?)>?(?:\s+\"[^\"]*\")?\s*\)"  # [text](target "title")
+    r"|^ {0,3}\[[^\]^]+\]:\s*(\S+)"  # [label]: target
+    r"|(?:href|src)=\"([^\"]+)\""
+)
+HAS_SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*:|//")
+
+
+class Line(NamedTuple):
+    """A line of a Markdown file."""
+
+    number: int
+    text: str
+    fence: str | None  # The language of the surrounding code block, "" if it names none.
+    is_run: bool  # True if the line is a command to run.
+
+
+def read_lines(page: Path) -> Iterator[Line]:
+    """Yields all lines except those that start and end code blocks."""
+    fence, language, is_run, before = "", None, False, ""
+    for number, text in enumerate(page.read_text(encoding="utf-8").splitlines(), start=1):
+        mark = FENCE.match(text)
+        if mark and not fence:
+            fence, language = mark[1], mark[2]
+            is_run = language == "sh" and not NOT_RUN.match(before)
+        elif mark and mark[1].startswith(fence) and not mark[2]:
+            fence, language, is_run = "", None, False
+        else:
+            yield Line(number, text, language, is_run)
+        before = text if text.strip() else before
