@@ -86,6 +86,9 @@ pub(crate) fn run(args: &ContextArgs, world: &World) -> anyhow::Result<()> {
     if let Ok(target) = TargetArgs::default().resolve(world) {
         note(&format!("Commands talk to {}, from {}.", target.addresses.join(","), target.origin));
     }
+    if let ContextAction::Add { name, .. } = &args.action {
+        note(&format!("To use the new context, run `raftmq context select {name}`."));
+    }
     list(&all, args.json)
 }
 

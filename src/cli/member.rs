@@ -223,7 +223,7 @@ impl MemberAction {
     fn pending_status(&self, cluster: &ClusterResponse) -> Option<String> {
         let learner_status = |node: u64| match cluster.member(node) {
             None => format!(
-                "node {node} has not joined yet: unless it runs, start it with `raftmq broker --join`"
+                "node {node} has not joined yet, so this command waits. If the node is not running, start it with `raftmq broker --join`"
             ),
             Some(MemberEntry { lag: Some(lag), .. }) if *lag > 0 => {
                 format!("node {node} copies the log and is {lag} entries behind")

@@ -151,8 +151,8 @@ impl SecurityFolder {
         );
         let (as_admin, as_client) = (self.login_command("admin"), self.login_command("client"));
         format!(
-            "\nThese settings for TLS and access control are shown once; \
-             the secrets are also in the two .env files.\n\n\
+            "\nThese settings for TLS and access control are not printed again. \
+             You can look the secrets up in the two .env files.\n\n\
              Java     java {options}\n         \
              new DefaultMQProducer(\"group\", new AclClientRPCHook(new SessionCredentials(\"client\", \"{client}\")))\n         \
              4.x has the hook in the artifact rocketmq-acl\n\

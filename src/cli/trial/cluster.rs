@@ -400,6 +400,7 @@ impl Cluster<'_> {
             ))
         };
         let mut items = Vec::new();
+        let mut unready_leaders = Vec::new();
         if !is_json {
             print_row(["node", "pid", "role", "broker", "term", "commit-index", "leader", "admin"])?;
         }
@@ -407,6 +408,9 @@ impl Cluster<'_> {
             let pid = self.dir.broker_pid(node);
             for name in self.dir.broker_names() {
                 let state = if pid.is_some() { self.dir.state(node, &name, self.world).await } else { None };
+                if state.as_ref().is_some_and(|state| state.role == "leader" && !state.ready) {
+                    unready_leaders.push(format!("node {node} was elected to lead {name}"));
+                }
                 let role =
                     state.as_ref().map_or(if pid.is_some() { "no answer" } else { "-" }, |state| &state.role);
                 let numbers =
@@ -427,7 +431,13 @@ impl Cluster<'_> {
                 print_row([&node.to_string(), &pid, role, &name, &term, &commit, &leader, &admin])?;
             }
         }
-        if is_json { print_json(&json!({ "items": items })) } else { Ok(()) }
+        if is_json {
+            return print_json(&json!({ "items": items }));
+        }
+        for leader in unready_leaders {
+            note(&format!("warning: {leader}, but is not ready, perhaps for lack of a majority. `raftmq status` shows the cause"));
+        }
+        Ok(())
     }
 
     /// Sends a signal to the broker of `node`, or to the first group's leader.
