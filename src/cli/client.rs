@@ -119,19 +119,20 @@ pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
 pub(crate) fn explain(error: ClientError) -> Problem {
     kind_of(&error).with(match &error {
         ClientError::NoRoute { topic, .. } => format!(
-            "there is no topic {topic}, {NO_ROUTE}: see `raftmq cluster overview`. \
-             A topic's first message creates it, unless the brokers have autoCreateTopicEnable off"
+            "there is no topic {topic}, {NO_ROUTE}: see `raftmq cluster overview`. The first message to a \
+             topic creates the topic, unless autoCreateTopicEnable is off on the brokers"
         ),
         ClientError::NameServer { reason } => match NameServerFault::of(reason) {
             NameServerFault::NoPermission => {
                 let refusal = reason.rsplit_once("? ").map_or(&**reason, |(_, refusal)| refusal);
-                format!("{refusal}; check RAFTMQ_CLIENT_TOKEN and its user's rules")
+                format!("{refusal}; check RAFTMQ_CLIENT_TOKEN and the access rules of the user that it names")
             }
             // The server runs, and the reason has its own remedy.
             NameServerFault::Certificate => error.to_string(),
             NameServerFault::NoAnswer => format!(
-                "{error}; start one with `raftmq dev` or `raftmq cluster up`, or name another with --namesrv HOST:PORT; a \
-                 secured cluster needs RAFTMQ_CLIENT_TOKEN and RAFTMQ_CLIENT_CA_FILE"
+                "{error}; start a name server with `raftmq dev` or `raftmq cluster up`, or name another \
+                 with --namesrv HOST:PORT. A secured cluster needs RAFTMQ_CLIENT_TOKEN and \
+                 RAFTMQ_CLIENT_CA_FILE"
             ),
         },
         _ => crate::causes::with_causes(&error.into()),

@@ -133,7 +133,8 @@ pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), Config
                      is node {stored}, give it the settings of that node, and keep the data directory. If it is node {given}, keep this id: \
                      stop both nodes, and move each data directory to the host of its node"
                 ),
-                _ => format!("{key} is {given}, but {dir} was created with {stored}: set it to that, as it cannot change"),
+                _ => format!("{key} is {given}, but {dir} was created with {stored}: set it to that value, because \
+                     this setting cannot change"),
             }
         });
     let differences: Vec<_> = differences.collect();
@@ -164,9 +165,9 @@ async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
             differences.iter().try_for_each(print_line)?;
             bail!("the broker group has other values than these settings")
         }
-        Err(error) => {
-            Ok(print_line(format_args!("they are not compared with a running broker group: {error:#}"))?)
-        }
+        Err(error) => Ok(print_line(format_args!(
+            "the settings are not compared with a running broker group: {error:#}"
+        ))?),
     }
 }
 
@@ -246,7 +247,12 @@ async fn import(args: &ImportArgs, world: &World) -> anyhow::Result<()> {
     let files = args.files.iter().map(|path| Ok((path.clone(), read_import(path, world)?)));
     let files = files.collect::<anyhow::Result<Vec<_>>>()?;
     if let Some((acl, text)) = files.iter().find(|(path, text)| is_acl_file(path, text)) {
-        ensure!(files.len() == 1, "import {} by itself, once the broker group is running", acl.display());
+        ensure!(
+            files.len() == 1,
+            "cannot import users together with other files: import {} by itself, once the broker group is \
+             running",
+            acl.display()
+        );
         return import_users((acl, text), args.dry_run, &args.groups, world).await;
     }
     let import = Import::of_files(&files)?;

@@ -57,13 +57,13 @@ pub(crate) fn run(args: &ContextArgs, world: &World) -> anyhow::Result<()> {
         ContextAction::List => return list(&all, args.json),
         ContextAction::Show(flags) => return show(flags, args.json, world),
         ContextAction::Add { name, .. } if all.contexts.contains_key(name) => {
-            let problem = format!("the context {} exists: remove it first", quoted(name));
+            let problem = format!("the context {} exists already: remove it first", quoted(name));
             return Err(ProblemKind::Exists.with(problem).into());
         }
         ContextAction::Add { name, addresses, namesrv } => {
             if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c)) {
                 return Err(ProblemKind::Invalid
-                    .with("a name consists of letters, digits, -, _ and .")
+                    .with("the context's name is invalid: a name consists of letters, digits, -, _ and .")
                     .into());
             }
             let login = ClientLogin::of_environment();

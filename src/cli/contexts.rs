@@ -36,8 +36,9 @@ fn directory() -> Option<PathBuf> {
 }
 
 fn created_directory() -> anyhow::Result<PathBuf> {
-    let dir =
-        directory().context("there is no directory for the file of contexts: set HOME or XDG_CONFIG_HOME")?;
+    let dir = directory().context(
+        "cannot find a directory for the file that stores the contexts: set HOME or XDG_CONFIG_HOME",
+    )?;
     fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
     Ok(dir)
 }

@@ -74,7 +74,10 @@ pub(crate) async fn run(args: &MemberArgs, world: &World) -> anyhow::Result<()> 
     let group = Group { operator: &operator, client, broker: args.broker.clone().unwrap_or(own.broker_name) };
     if args.broker.is_none() && !matches!(args.action, MemberAction::List | MemberAction::Transfer { .. }) {
         for (other, _) in group.client.groups().await.unwrap_or_default().iter().skip(1) {
-            note(&format!("warning: the members of {other} stay as they are: repeat this with --broker"));
+            note(&format!(
+                "warning: the members of {other} stay as they are. To change that broker group too, repeat \
+                 this command with --broker"
+            ));
         }
     }
     let Some(request) = args.action.request(group.broker.clone(), args.force) else {
@@ -156,7 +159,8 @@ impl Group<'_> {
         if is_expected || broker.members.iter().any(|member| member.node == node) {
             return Ok(());
         }
-        let problem = format!("node {node} is no member of {}: see `raftmq member list`", self.broker);
+        let problem =
+            format!("{} has no member with the node id {node}: see `raftmq member list`", self.broker);
         Err(ProblemKind::NotFound.with(problem).into())
     }
 

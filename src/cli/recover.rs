@@ -19,7 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason with which a node refuses to start in a directory until its restore is complete.
 pub(crate) const UNFINISHED: &str =
-    "`raftmq restore` has not finished this directory: restore into a new one";
+    "`raftmq restore` has not finished this directory: restore the backup again into a new directory";
 pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the retention of the broker group \
     and of its topics, and then run `raftmq settings set expiry_paused false`. Start the node only with this release or a later \
     one, as earlier releases ignore the pause";
@@ -129,14 +129,15 @@ async fn check_recovery(
     }
     if let Some(possible_loss) = recovery.possible_loss() {
         print_line(format!(
-            "the log is corrupt after that entry and once reached entry {}: another member may have more",
+            "the log is corrupt after that entry, and once reached entry {}: another member may have more \
+             entries",
             possible_loss.index
         ))?;
     }
     if let Some(corrupt) = corrupt {
         print_line(format!(
-            "{corrupt}. Any other member can repair the log; if this node continues alone, it loses the corrupt entry and all \
-             later entries"
+            "{corrupt}. Any other member can repair the log. If this node continues alone, it loses the \
+             corrupt entry and all later entries"
         ))?;
     }
     let address = || {
@@ -160,35 +161,38 @@ async fn check_recovery(
                 .await;
         if let Ok(Ok(Some(group))) = successor {
             bail!(
-                "node {other} at {address} has gone on already, as the broker group {group}. A second new broker group would \
-                 also have the name {broker}. Move this directory aside and let the node join that broker group, or first stop \
-                 that broker group permanently. To read a copy of this directory, use --as-copy"
+                "cannot recover this node, because node {other} at {address} has gone on already, as the \
+                 broker group {group}. A second new broker group would also have the name {broker}. Move \
+                 this directory aside and let this node join the new broker group, or first stop the new \
+                 broker group permanently. To read a copy of this directory, use --as-copy"
             );
         }
     }
     let has_majority = reachable > voters / 2 && !(others.is_empty() && args.force_new_quorum);
     ensure!(
         !recovery.is_retired() || args.force_new_quorum && !has_majority,
-        "this directory does not start any more. To use it again, permanently stop the broker group that now has its name, and \
-         then use --force-new-quorum"
+        "a node cannot start from this directory any more. To use the directory again, permanently stop \
+         the broker group that now has the same broker name, and then use --force-new-quorum"
     );
     ensure!(
         !has_majority,
-        "{reachable} of {voters} voters are reachable, which is a majority: start this node, and no message \
-         is lost"
+        "{reachable} of {voters} voters are reachable, which is a majority, so no recovery is needed: \
+         start this node, and no message is lost"
     );
     if !args.force_new_quorum {
         bail!(
-            "{reachable} of {voters} voters are reachable, which is no majority. If the other voters are permanently lost, use \
-             --force-new-quorum with one of the remaining directories. Choose the directory whose log ends with the highest \
-             term. If the terms are equal, choose the directory with the highest entry. Every message that other members \
-             acknowledged after that entry is lost"
+            "{reachable} of {voters} voters are reachable, which is not a majority. If the other voters \
+             are permanently lost, use --force-new-quorum with one of the remaining directories. Choose \
+             the directory whose log ends with the highest term. If the terms are equal, choose the \
+             directory with the highest entry. Every message that other members acknowledged after that \
+             entry is lost"
         );
     }
     ensure!(
         corrupt.is_none() || args.truncate_corrupt_log,
-        "this would erase the intact entries behind the corrupt one. Copy the directory with `cp -a`, so \
-         that `raftmq log messages` can still read them, and then add --truncate-corrupt-log"
+        "the recovery would erase the intact entries that follow the corrupt entry. Copy the directory \
+         with `cp -a`, so that `raftmq log messages` can still read these entries from the copy. Then add \
+         --truncate-corrupt-log"
     );
     address()
 }
@@ -220,8 +224,9 @@ fn force_new_group(
         "node {node} is now the only member of the new broker group {group}: start it as usual"
     ))?;
     print_line(
-        "add the other nodes again with empty data directories and `raftmq member add`. Move their old directories aside and \
-         keep them, because they may have messages that this node lacks",
+        "add the other nodes again with empty data directories and `raftmq member add`. Move their old \
+         directories aside and keep them, because these directories may have messages that this node does \
+         not have",
     )?;
     Ok(print_line(EXPIRY_NOTICE)?)
 }

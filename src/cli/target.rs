@@ -66,7 +66,7 @@ pub(crate) fn parse_addresses(list: &str) -> Result<Vec<String>, Problem> {
     let addresses: Vec<_> = list.split([',', ';']).map(bare).filter(|address| !address.is_empty()).collect();
     let has_port = |own: &String| own.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if addresses.is_empty() || !addresses.iter().all(has_port) {
-        return Err(ProblemKind::Invalid.with(format!("{list:?} is no address: write HOST:PORT")));
+        return Err(ProblemKind::Invalid.with(format!("{list:?} is not an address: write HOST:PORT")));
     }
     Ok(addresses)
 }
@@ -92,7 +92,8 @@ impl TargetArgs {
             let Some(addresses) = flag else { return Ok(target) };
             if !addresses.iter().all(|address| target.addresses.contains(address)) {
                 let problem = format!(
-                    "--addr names a node that the context {name} lacks: give only one of --addr and --context"
+                    "--addr names a node that is not in the context {name}: give only one of --addr and \
+                     --context"
                 );
                 return Err(ProblemKind::Invalid.with(problem).into());
             }
@@ -256,8 +257,9 @@ impl Target {
         let local = cluster.members.iter().flat_map(|member| &member.listen).find(|own| is_loopback(own));
         if let Some(broker) = local.filter(|_| !cluster.is_reached_directly(&node.addr)) {
             let problem = format!(
-                "{} is a mapped port or a proxy, and its broker advertises {broker}, which may lead to another cluster from this \
-                 host. Run this command on the node's host. If that address does lead to the right broker, give only --namesrv",
+                "{} is a mapped port or a proxy, and its broker advertises {broker}, which may lead to \
+                 another cluster from this host. Run this command on the node's host. If the advertised \
+                 address does lead to the right broker, give only --namesrv",
                 node.addr
             );
             return Err(ProblemKind::Invalid.with(problem).into());
@@ -278,7 +280,7 @@ impl Target {
         // A port that is mapped to its own number looks like no mapping.
         if timeout(IDENTITY_TIMEOUT, self.leads_elsewhere(&list, &cluster)).await == Ok(Some(true)) {
             let cause = format!("the name servers {list} lead to another cluster than {} does", node.addr);
-            return Err(ProblemKind::Invalid.with(cause + ": run this on the node's host").into());
+            return Err(ProblemKind::Invalid.with(cause + ": run this command on the node's host").into());
         }
         Ok(list)
     }

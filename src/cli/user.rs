@@ -124,7 +124,8 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
         UserAction::Remove { name } => {
             if operator.is_logged_in_as(name) {
                 note(
-                    "warning: this is your own login; if no other user has the role own, you will need the ACL key to manage users",
+                    "warning: this is your own login. If no other user has the role `own`, you will need \
+                     the ACL key to manage users",
                 );
             }
             let request = Request::from(DeleteUser { name: name.clone(), broker });
@@ -245,10 +246,17 @@ pub(crate) async fn import_users(
     let (acl, reports) = read_acl_file(text);
     reports.iter().try_for_each(|report| print_line(format_args!("{file}:{report}")))?;
     let errors = reports.iter().filter(|report| report.is_error).count();
-    let acl = acl.with_context(|| format!("nothing is imported, as {file} has errors in {errors} places"))?;
-    ensure!(acl != Default::default(), "{file} has no accounts and no addresses");
+    let acl =
+        acl.with_context(|| format!("nothing is imported, because {file} has errors in {errors} places"))?;
+    ensure!(
+        acl != Default::default(),
+        "nothing is imported, because {file} has no accounts and no addresses"
+    );
     if is_dry_run {
-        note("An import replaces all rules of the users that exist already, also their denials.");
+        note(
+            "If a user exists already, the import replaces all rules of that user, including the rules \
+             that deny access.",
+        );
         return Ok(print_line(format_args!("{} users would be imported", acl.accounts.len()))?);
     }
     let import = ImportUsers { plain_acl: text.to_owned(), broker: groups.broker.clone() };

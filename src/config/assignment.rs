@@ -95,7 +95,7 @@ impl Assignment {
     fn path(&self) -> Result<PathBuf, String> {
         let Origin::File { path: file, .. } = &self.origin else { return Ok(self.value.clone().into()) };
         if self.value.as_encoded_bytes().starts_with(b"~/") {
-            return Err(self.error("a full path, as only shells know ~"));
+            return Err(self.error("a full path, because only a shell expands ~"));
         }
         Ok(file.parent().unwrap_or(Path::new("")).join(&self.value))
     }

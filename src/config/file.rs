@@ -28,9 +28,11 @@ pub(crate) fn read_text(path: &Path, place: &str) -> Result<String, ConfigError>
     let (mut bytes, file) = (Vec::new(), path.display());
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("cannot read {file}: {error}. Name a readable file of settings{place}"))?;
+        .map_err(|error| format!("cannot read {file}: {error}. Name a readable settings file{place}"))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("{file} has more than 1 MiB: name a file of settings{place}").into());
+        return Err(
+            format!("{file} has more than 1 MiB, which is too large: name a settings file{place}").into()
+        );
     }
     Ok(decode(&bytes))
 }
@@ -68,7 +70,7 @@ fn parse(path: &Path, text: &str) -> Result<(Vec<Assignment>, Vec<String>), Conf
     Ok((assignments, problems))
 }
 
-const REPEATED_KEY: &str = "an earlier line has this setting already; remove one of the two";
+const REPEATED_KEY: &str = "an earlier line has this setting already; remove one of the two lines";
 
 /// Explains why a line is not TOML. `message` is the parser's own explanation.
 fn syntax_advice(line: &str, message: &str) -> String {
@@ -79,11 +81,11 @@ fn syntax_advice(line: &str, message: &str) -> String {
             "expected straight quotes (\") in place of typographic ones".to_owned()
         }
         _ if line.contains(['\u{A0}', '\u{3000}', '\u{200B}', '\u{FEFF}']) => {
-            "the line has a non-breaking, wide or invisible space; replace it by a plain one".to_owned()
+            "the line has a non-breaking, wide or invisible space; replace it with a plain space".to_owned()
         }
         Some(Err(unknown)) => unknown,
         _ => format!(
-            "{}; expected key = value, with text in quotes, such as flush = \"sync\"",
+            "{}; expected key = value, with strings in quotes, such as flush = \"sync\"",
             printable(message)
         ),
     }
@@ -92,7 +94,8 @@ fn syntax_advice(line: &str, message: &str) -> String {
 fn assignment_of(key: &str, value: &DeValue<'_>, origin: Origin) -> Result<Assignment, String> {
     if matches!(value, DeValue::Table(_)) {
         return Err(
-            "the file has no sections; write each setting as key = value, without a heading".to_owned()
+            "sections are not supported in this file; write each setting as key = value, without a heading"
+                .to_owned(),
         );
     }
     let setting = Setting::find(key)?;
@@ -121,6 +124,6 @@ fn text_of(value: &DeValue<'_>) -> Result<String, String> {
             .map_err(|_| "expected a smaller number".to_owned()),
         DeValue::Float(number) => Ok(number.as_str().to_owned()),
         DeValue::Boolean(is_on) => Ok(is_on.to_string()),
-        _ => Err("expected a number, true, false, or text in quotes".to_owned()),
+        _ => Err("expected a number, true, false, or a string in quotes".to_owned()),
     }
 }

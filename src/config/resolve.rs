@@ -177,7 +177,8 @@ impl Config {
         if election_min < 2 * heartbeat_ms {
             let (election, heartbeat) = (self.describe("election_ms"), self.describe("heartbeat_ms"));
             problems.push(format!(
-                "{election} does not fit {heartbeat}: expected a timeout of at least two heartbeats"
+                "{election} does not fit {heartbeat}: the election timeout must be as long as at least two \
+                 heartbeats"
             ));
         }
         if election_max > ELECTION_MS_MAX {
@@ -201,8 +202,8 @@ impl Config {
         if self.args.archive.as_ref()?.is_within(&self.args.dir) {
             let archive = self.describe("archive");
             return Some(format!(
-                "{archive} is inside the data directory, and would be lost with it: name a bucket, or a \
-                 directory that all members share"
+                "{archive} is inside the data directory, so the archive would be lost together with the \
+                 data directory: name a bucket, or a directory that all members share"
             ));
         }
         (self.args.archive_cache_share() < CACHE_SHARE_BYTES_MIN).then(|| {
@@ -234,7 +235,7 @@ pub(crate) fn unknown_variables() -> Vec<String> {
             Setting::nearest(key)?.variable()
         };
         (near != name)
-            .then(|| format!("{name} has no effect, as there is no such setting; did you mean {near}?"))
+            .then(|| format!("{name} has no effect, because there is no such setting; did you mean {near}?"))
     };
     std::env::vars_os().filter_map(|(name, _)| describe(name.into_string().ok()?)).collect()
 }

@@ -108,7 +108,7 @@ impl Setting {
                 )
             }
             Some(near) => format!("there is no such setting; did you mean {}?", near.key),
-            None => "there is no such setting; `raftmq config explain` lists all".to_owned(),
+            None => "there is no such setting; `raftmq config explain` lists all settings".to_owned(),
         })
     }
 

@@ -122,7 +122,9 @@ pub(super) fn peers(text: &str) -> Result<Vec<Member>, String> {
         let member =
             peer.split_once('=').and_then(parse).ok_or_else(|| format!("{EXPECTED}, not {peer:?}"))?;
         if members.iter().any(|other| other.id == member.id || other.raft == member.raft) {
-            return Err(format!("each number and each address once, but {peer:?} repeats one"));
+            return Err(format!(
+                "each node number and each address only once, but {peer:?} repeats a number or an address"
+            ));
         }
         members.push(member);
     }

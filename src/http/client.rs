@@ -86,14 +86,15 @@ pub(crate) async fn exchange(
     let advice = if stream.is_encrypted() {
         ""
     } else {
-        "; if it enforces TLS, set RAFTMQ_CLIENT_CA_FILE, or on a node the settings tls_..."
+        "; if the node enforces TLS, set RAFTMQ_CLIENT_CA_FILE for a command, or the tls_... settings for \
+         a node"
     };
     let is_query = method == "GET";
     let of_query = if is_snapshot(path) { SNAPSHOT_TIMEOUT } else { REQUEST_TIMEOUT };
     let answer = timeout(if is_query { of_query } else { CHANGE_TIMEOUT }, ask(stream, request)).await;
     let answer = answer.unwrap_or_else(|late| Err(late.into())).and_then(|(status, body)| {
         let is_of_proxy = status == 502 || status == 504 && !body.starts_with(b"{");
-        anyhow::ensure!(!is_of_proxy, "a proxy there cannot reach the node ({status})");
+        anyhow::ensure!(!is_of_proxy, "a proxy at this address cannot reach the node ({status})");
         Ok((status, body))
     });
     answer.map_err(|error| {

@@ -128,7 +128,10 @@ async fn confirm(State(server): State<LogServer>) -> Result<Json<ConfirmedEnd>, 
         Some(Json(ConfirmedEnd { committed_end }))
     };
     timeout(CONFIRMATION_TIMEOUT, confirmed).await.ok().flatten().ok_or_else(|| {
-        let reason = "this member reaches no leader, or is still copying the log".to_owned();
+        let reason =
+            "this member cannot confirm the end of the log: no leader is reachable, or the member is still \
+             copying the log"
+                .to_owned();
         error_response(StatusCode::SERVICE_UNAVAILABLE, "unavailable", reason)
     })
 }

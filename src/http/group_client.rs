@@ -236,9 +236,10 @@ impl AdminClient<'_> {
                 let seconds = ELECTION_TIMEOUT.as_secs();
                 let problem = match reported.leader_id {
                     Some(node) => format!(
-                        "node {node} leads, but cannot be reached: give the HTTP address of that node"
+                        "node {node} is the leader, but cannot be reached: give the HTTP address of that \
+                         node"
                     ),
-                    None => format!("{} has known no leader for {seconds} s{reason}", self.addr),
+                    None => format!("{} has had no leader for {seconds} s{reason}", self.addr),
                 };
                 return Err(ProblemKind::Unavailable.with(problem).into());
             }

@@ -97,7 +97,8 @@ impl Listener for LimitedListener {
                 tracing::warn!(
                     event = "client-refused",
                     %peer,
-                    "a remoting client has connected to the HTTP port: give it the address of a name server, whose port is 9876 by default"
+                    "a remoting client has connected to the HTTP port: give the client the address of a \
+                     name server, whose port is 9876 by default"
                 );
                 return None;
             }

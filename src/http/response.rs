@@ -39,7 +39,7 @@ pub(crate) fn error_response(code: StatusCode, status: &str, reason: String) -> 
 
 /// Refuses a request that has got no turn, in the form that the errors of its path have.
 pub(crate) fn busy_response(path: &str) -> Response {
-    let reason = "too many HTTP requests are in progress: make fewer at a time, and try again";
+    let reason = "too many HTTP requests are in progress: send fewer requests at a time, and try again";
     if !path.starts_with("/api/") {
         return error_response(StatusCode::SERVICE_UNAVAILABLE, "busy", reason.to_owned());
     }

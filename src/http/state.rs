@@ -246,6 +246,7 @@ async fn serving(State(shared): GroupStateArg) -> Response {
 
 async fn any_serving(State(brokers): AllGroupStatesArg) -> Response {
     let is_serving = brokers.iter().any(|shared| (shared.is_serving)());
-    let reason = "this node reaches no leader, or waits for its first users";
+    let reason =
+        "this node cannot serve clients: no leader is reachable, or the node is waiting for its first users";
     health_response((!is_serving).then(|| reason.to_owned()), "not serving")
 }

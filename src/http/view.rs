@@ -199,7 +199,7 @@ pub(super) fn not_ready_reason(status: &GroupStatus) -> Option<String> {
         (None, None, Role::Leader) => {
             "it leads, but has not applied all committed entries yet, or too few voters answer".to_owned()
         }
-        (None, None, role) => format!("this {} knows no leader", role_name(role)),
+        (None, None, role) => format!("this {} has no leader", role_name(role)),
     })
 }
 

@@ -104,7 +104,7 @@ fn is_own_name(host: &str, known: &[String]) -> bool {
 
 /// Returns the reason for refusing a host name that is not [the node's own](is_own_name).
 fn unknown_host(host: &str) -> String {
-    let remedy = "use its IP address, add the name to admin_hosts, or turn on access control";
+    let remedy = "use the node's IP address, add the host name to admin_hosts, or turn on access control";
     format!("this node does not know the host name {}: {remedy}", quoted(host))
 }
 

@@ -57,7 +57,10 @@ impl JoinedGroup {
             Some(_) => checksum == joined.checksum,
             None => identity.is_none_or(matches_identity),
         };
-        ensure!(is_intact, "the content does not match its checksum or this directory");
+        ensure!(
+            is_intact,
+            "the content does not match its checksum, or does not belong to this data directory"
+        );
         Ok(joined)
     }
 }
@@ -103,7 +106,10 @@ fn own_address(args: &BrokerArgs, joined: &JoinedGroup, world: &World) -> anyhow
     let mut known = joined.nodes.iter().map(|(_, address)| address).chain(&args.join_cluster);
     let routed = || known.find_map(|address| world.network.local_ip(address));
     let ip = Some(args.raft.ip()).filter(|ip| !ip.is_unspecified()).or_else(routed);
-    let ip = ip.context("this host has no route to the members: check its network, or set raft_advertise")?;
+    let ip = ip.context(
+        "cannot determine this node's address, because this host has no route to the members: check the \
+         host's network, or set raft_advertise",
+    )?;
     Ok(SocketAddr::new(ip, args.raft.port()).to_string())
 }
 

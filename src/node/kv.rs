@@ -59,8 +59,8 @@ impl GroupKv {
                 event = "upgrade-unfinished",
                 namespace = change.namespace,
                 key = change.key,
-                "this value is in memory only until the upgrade of {name} is finished and you set another \
-                 value"
+                "this KV value is kept only in memory. KV values are stored durably only after you finish \
+                 the upgrade of {name} and then set another value"
             );
             return Arc::make_mut(&mut self.unreplicated.write()).apply(&change, KvLimits::default());
         }

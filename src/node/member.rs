@@ -52,9 +52,9 @@ const VOTERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
 
 /// The reason why a member accepts no login after its start.
-pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because only a leader of the first \
-    broker group can tell which users were revoked while this node was offline: start a majority of that \
-    broker group, or restart each affected node with the setting trust_stored_users";
+pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because only a leader of the first broker group can tell which users were \
+     revoked while this node was offline. Start a majority of the members of that broker group, or restart \
+     each affected node with the setting trust_stored_users";
 
 /// Follows the error of a write for which the member has stopped.
 const WAITING_FOR_SPACE_ADVICE: &str =
@@ -346,8 +346,8 @@ impl Member {
         let access = self.config().access.as_ref();
         if access.zip(self.users()).is_some_and(|(access, users)| access.refuses_all_users(&users)) {
             return Some(
-                "its acl_key_file decrypts no user's secret: give all nodes the same file. If you have \
-                 changed the key, set the secrets again",
+                "its acl_key_file decrypts no user's secret, so no user can log in: give all nodes the \
+                 same key file. If you have changed the key, set the users' secrets again",
             );
         }
         serving_obstacle(running.server.is_serving())
@@ -564,7 +564,8 @@ impl Member {
             let listener = match network.listen(address) {
                 Ok(listener) => listener,
                 Err(error) => {
-                    tracing::warn!(%address, %error, "cannot refuse clients; they wait until the broker group is served again");
+                    tracing::warn!(%address, %error, "cannot refuse client connections, so clients wait until this node serves the \
+                         broker group again");
                     continue;
                 }
             };

@@ -199,7 +199,8 @@ impl MemberConfig {
                 tracing::warn!(
                     event = "host-setup",
                     %error, advertise, %address,
-                    "cannot resolve the advertised name: message ids contain another address until the next start"
+                    "cannot resolve the advertised name, so message ids contain a different address until \
+                     the node starts again"
                 );
                 address
             }
@@ -250,8 +251,9 @@ pub(crate) fn read_secret(args: &BrokerArgs, disk: &dyn Disk) -> anyhow::Result<
             return Ok(None);
         }
         bail!(
-            "the address {} of the setting raft accepts connections from strangers: set secret_file (--secret-file) to a file \
-             that all members have, or set no_secret",
+            "the address {} of the setting raft accepts connections from other hosts without \
+             authentication: set secret_file (--secret-file) to a file that all members have, or set \
+             no_secret",
             args.raft
         );
     };
@@ -303,7 +305,8 @@ fn advertised_address(args: &BrokerArgs, group: &ServedGroup) -> anyhow::Result<
     let is_unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
     if is_unspecified || address.ends_with(":0") {
         bail!(
-            "clients cannot connect to {address}: set advertise (--advertise) to an address that they can reach"
+            "clients cannot connect to {address}: set advertise (--advertise) to an address that clients \
+             can reach"
         );
     }
     Ok(address)

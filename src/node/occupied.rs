@@ -54,7 +54,7 @@ impl ExclusiveResource {
 /// Renames this process to `STOPPING_PROCESS_NAME`, so that a process started to replace it waits for it to exit.
 pub(crate) fn announce_stop() {
     if let Err(error) = set_process_name(STOPPING_PROCESS_NAME) {
-        tracing::debug!(%error, "cannot rename this process; the next process does not know that it is stopping");
+        tracing::debug!(%error, "cannot rename this process, so the next process cannot tell that this process is stopping");
     }
 }
 
@@ -122,7 +122,8 @@ async fn wait_until_free(
         if last_logged != current {
             if let Some((resource, occupant)) = &current {
                 tracing::warn!(
-                    "{resource} is in use by {occupant}: waiting {timeout:?} at most until it ends"
+                    "{resource} is in use by {occupant}: waiting {timeout:?} at most until that process \
+                     ends"
                 );
             }
             last_logged = current;

@@ -79,8 +79,9 @@ impl Placement {
             let dir = member_dir(self.args(), name);
             tracing::warn!(
                 event = "host-setup",
-                "{} has data of {name}, which this node does not serve. To serve it, name it in the setting group. To add a \
-                 new broker group with that name, move the directory away and restart the node",
+                "{} has data of {name}, which this node does not serve. To serve that broker group, add it \
+                 to the setting `group`. To add a new broker group with the same name, move the directory \
+                 away and restart the node",
                 dir.display()
             );
         }
@@ -106,7 +107,10 @@ impl Placement {
             let layout = layouts.borrow_and_update().as_deref().cloned();
             let failure = self.follow(layout, &members).await.err().map(|error| format!("{error:#}"));
             if let Some(reason) = failure.as_ref().filter(|_| failure != last_failure) {
-                tracing::warn!(event = "disk-failure", "this node cannot follow the layout yet: {reason}");
+                tracing::warn!(
+                    event = "disk-failure",
+                    "this node cannot apply the cluster's layout yet: {reason}"
+                );
             }
             last_failure = failure;
             if let Ok(Err(_)) = timeout(CHECK_INTERVAL, layouts.changed()).await {

@@ -73,7 +73,11 @@ pub(super) async fn refuse_web_pages(request: HttpRequest, next: Next) -> Respon
     if request.method().is_safe() || !request.headers().contains_key(ORIGIN) {
         return next.run(request).await;
     }
-    error_response(StatusCode::FORBIDDEN, "forbidden", "web pages may not change anything".to_owned())
+    error_response(
+        StatusCode::FORBIDDEN,
+        "forbidden",
+        "the request is refused, because web pages may not change anything through this path".to_owned(),
+    )
 }
 
 fn refusal(Problem { kind, detail }: Problem) -> Response {

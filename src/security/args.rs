@@ -103,7 +103,8 @@ impl SecurityArgs {
     pub(super) fn tls_files(&self) -> anyhow::Result<Option<TlsFiles>> {
         if self.tls_client_auth == ClientAuth::Require && self.tls_mode() != TlsMode::Enforcing {
             bail!(
-                "tls_client_auth = require needs tls = enforcing, as clients without TLS present no certificate"
+                "tls_client_auth = require needs tls = enforcing, because clients without TLS do not \
+                 present a certificate"
             );
         }
         match (

@@ -87,15 +87,15 @@ pub(super) fn open_authority(dir: &Path, now_ms: i64) -> anyhow::Result<Authorit
         ensure!(
             authority.has_certificate(&read(&certificate_file)?),
             "`raftmq cert` has not created the certificate authority in {}: issue certificates with the \
-             tool that created it, or choose another --dir",
+             tool that created this certificate authority, or choose another --dir",
             dir.display()
         );
         return Ok(authority);
     }
     ensure!(
         !certificate_file.exists(),
-        "{} has no ca.key beside it: run this where the certificate authority was created, or choose \
-         another --dir",
+        "cannot issue a certificate, because {} has no ca.key beside it: run this command where the \
+         certificate authority was created, or choose another --dir",
         certificate_file.display()
     );
     fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;

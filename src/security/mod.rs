@@ -54,7 +54,8 @@ impl Security {
                 audit_files::sink(),
             )),
             None if args.acl => bail!(
-                "acl needs acl_key_file (--acl-key-file): a file with a random text, the same on all nodes"
+                "acl needs acl_key_file (--acl-key-file): set it to a file with random content that is the \
+                 same on all nodes"
             ),
             None => None,
         };
@@ -120,8 +121,9 @@ impl Security {
 
 fn read_file(path: &Path, setting: &str, disk: &dyn Disk) -> anyhow::Result<Vec<u8>> {
     let content = disk.read(path).with_context(|| format!("read {}", path.display()))?;
-    content
-        .with_context(|| format!("there is no file {}: copy it there, or correct {setting}", path.display()))
+    content.with_context(|| {
+        format!("there is no file {}: copy the file to that path, or correct {setting}", path.display())
+    })
 }
 
 fn read_key(path: &Path, disk: &dyn Disk) -> anyhow::Result<AclKey> {

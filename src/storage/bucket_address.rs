@@ -32,7 +32,7 @@ impl BucketAddress {
             bucket.endpoint.clone().map(|url| ("the store's address", url)).or_else(|| named.next());
         let endpoint = endpoint
             .map(|(name, url)| {
-                parse_url(&url).with_context(|| format!("{name} is no URL: expected https://HOST[:PORT]"))
+                parse_url(&url).with_context(|| format!("{name} is not a URL: expected https://HOST[:PORT]"))
             })
             .transpose()?;
         let vendor = endpoint.as_ref().and_then(Url::domain).and_then(VendorHost::parse);
@@ -46,7 +46,8 @@ impl BucketAddress {
         let is_word = region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         ensure!(
             is_word && parse_url(&format!("https://s3.{region}.amazonaws.com")).is_some(),
-            "AWS_REGION is no name of a region: expected only letters, digits and hyphens, without quotes"
+            "AWS_REGION is not a valid region name: expected only letters, digits and hyphens, without \
+             quotes"
         );
         let wants_host = variable(STYLE_VARIABLE).map(|value| {
             parse_switch(&value)
@@ -58,7 +59,8 @@ impl BucketAddress {
         let checked = url.as_ref().or(Some(&amazon).filter(|_| wants_host == Some(true)));
         ensure!(
             checked.is_none_or(|url| parse_url(url).is_some()),
-            "the name of the bucket cannot be part of a host name: correct it, or set {STYLE_VARIABLE}=false"
+            "the name of the bucket cannot be part of a host name: correct the bucket's name, or set \
+             {STYLE_VARIABLE}=false"
         );
         Ok(Self { url, region })
     }
@@ -186,11 +188,11 @@ mod tests {
     #[test]
     fn values_that_fit_no_url_are_refused() {
         for (assignments, expected) in [
-            ("REGION=\"eu-central-1\"", "AWS_REGION is no name"),
-            ("REGION=eu/central", "AWS_REGION is no name"),
+            ("REGION=\"eu-central-1\"", "AWS_REGION is not a valid region name"),
+            ("REGION=eu/central", "AWS_REGION is not a valid region name"),
             ("VIRTUAL_HOSTED_STYLE_REQUEST=maybe", STYLE_VARIABLE),
-            ("ENDPOINT=minio:9000", "AWS_ENDPOINT is no URL"),
-            ("ENDPOINT=https://minio?a", "AWS_ENDPOINT is no URL"),
+            ("ENDPOINT=minio:9000", "AWS_ENDPOINT is not a URL"),
+            ("ENDPOINT=https://minio?a", "AWS_ENDPOINT is not a URL"),
         ] {
             assert!(address_of("s3://mq", assignments).starts_with(expected), "{assignments}");
         }

@@ -93,12 +93,15 @@ fn check_bucket_settings(
     let is_missing = |name: &&&str| variable(name).is_none_or(|value| value.trim().is_empty());
     if let Some(missing) = login.iter().find(is_missing) {
         let all = login.join(" and ");
-        bail!("the login for the bucket lacks {missing}: set it, or unset {all} to use another login");
+        bail!(
+            "the login for the bucket is incomplete, because {missing} is missing: set that variable, or \
+             unset {all} to use another login"
+        );
     }
     // The library panics at the first request if a value does not fit into a header.
     for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
         let is_word = variable(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
-        ensure!(is_word, "{name} has a space, a line break or a character beyond ASCII: remove it");
+        ensure!(is_word, "{name} has a space, a line break or a non-ASCII character: remove that character");
     }
     let address = BucketAddress::of(bucket, &variable)?;
     ensure!(
@@ -130,7 +133,7 @@ mod tests {
         for (assignments, expected) in [
             ("", "there is no login"),
             ("ACCESS_KEY_ID=x\n SECRET_ACCESS_KEY=x", "AWS_ACCESS_KEY_ID has a space"),
-            ("ACCESS_KEY_ID=x SECRET_ACCESS_KEY=x ENDPOINT=minio:9000", "AWS_ENDPOINT is no URL"),
+            ("ACCESS_KEY_ID=x SECRET_ACCESS_KEY=x ENDPOINT=minio:9000", "AWS_ENDPOINT is not a URL"),
             ("ACCESS_KEY_ID=x", "lacks AWS_SECRET_ACCESS_KEY"),
             ("ACCESS_KEY_ID= SECRET_ACCESS_KEY=x", "lacks AWS_ACCESS_KEY_ID"),
             ("WEB_IDENTITY_TOKEN_FILE=x", "lacks AWS_ROLE_ARN"),

@@ -15,7 +15,8 @@ const TOO_SHORT: &str = "the file is too short";
 const NO_FILE: &str = "there is no such file";
 const ENDPOINT_REMEDY: &str = "check the URL, or AWS_ENDPOINT and AWS_REGION";
 const LOGIN_REMEDY: &str = "check the login, usually in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-const RIGHTS_REMEDY: &str = "check the login, and let it get, put, list and delete below this prefix";
+const RIGHTS_REMEDY: &str =
+    "check the login, and give it permission to get, put, list and delete objects below this prefix";
 const OUTAGE_REMEDY: &str = "check the store, the network, and the URL or AWS_ENDPOINT";
 const REGION_REMEDY: &str =
     "the bucket is in another region: name that region in the URL, or in AWS_ENDPOINT and AWS_REGION";
@@ -43,8 +44,8 @@ const REFUSALS: [(&[&str], &str); 10] = [
     ),
     (
         &["PathStyleDomainForbidden", "SecondLevelDomainForbidden"],
-        "it needs virtual-hosted addressing, with the bucket's name in the host name: use the service's own host name, or set \
-         AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true",
+        "the store needs virtual-hosted addressing, with the bucket's name in the host name: use the \
+         service's own host name, or set AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true",
     ),
     (
         &[
@@ -72,9 +73,13 @@ const REFUSALS: [(&[&str], &str); 10] = [
     ),
     (
         &["KMS", "KmsServiceNotEnabled"],
-        "the bucket's encryption key cannot be used: enable it, and let the login use it",
+        "the bucket's encryption key cannot be used: enable the key, and give the login permission to use \
+         the key",
     ),
-    (&["QuotaExceeded", "XMinioAdminBucketQuotaExceeded"], "the bucket has reached its quota: raise it"),
+    (
+        &["QuotaExceeded", "XMinioAdminBucketQuotaExceeded"],
+        "the bucket has reached its quota: raise the quota",
+    ),
 ];
 
 /// The variant of an error, and its text.
@@ -168,7 +173,10 @@ fn of_silence(error: &object_store::Error) -> Diagnosis {
                 .to_owned(),
         )
     } else if cause.contains("failed to lookup address") && std::env::var_os(STYLE_VARIABLE).is_some() {
-        (Unreachable, format!("{cause}: check the host name, and whether it needs {STYLE_VARIABLE}"))
+        (
+            Unreachable,
+            format!("{cause}: check the host name, and check whether the store needs {STYLE_VARIABLE}"),
+        )
     } else if cause.contains("redirect") {
         (Refused, REGION_REMEDY.to_owned())
     } else {
@@ -195,7 +203,7 @@ pub(super) fn of_bucket(error: &object_store::Error) -> Diagnosis {
         (Some(403), _) => (Refused, with(RIGHTS_REMEDY)),
         _ if answer.may_ask_for_checksum() && answer.text.contains("MD5") => (
             Refused,
-            with("the bucket requires a checksum with each upload, and has to accept SHA-256 for that"),
+            with("the bucket requires a checksum with each upload, and must accept SHA-256 checksums"),
         ),
         (Some(507), _) => (Unreachable, with("the store is full: free some of its space")),
         (Some(429), _) | (_, "SlowDown") => {

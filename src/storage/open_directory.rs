@@ -60,7 +60,10 @@ impl OpenDirectory {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => {
                 let path = self.path.display();
-                let text = format!("{path} was unmounted or moved meanwhile: put it back, and try again");
+                let text = format!(
+                    "{path} was unmounted or moved meanwhile: mount the directory again or move it back, \
+                     and try again"
+                );
                 Err(io::Error::new(ErrorKind::NotFound, text))
             }
         }

@@ -87,8 +87,8 @@ impl KvStore for UnavailableKv {
     }
 
     fn change(&self, _: KvChange) -> KvChangeFuture<'_> {
-        let reason =
-            "the broker that stores the KV configuration does not run: use another node's name server";
+        let reason = "cannot change the KV configuration, because the broker that stores it is not running: use \
+             another node's name server";
         Box::pin(std::future::ready(Err(reason.to_owned())))
     }
 }

@@ -98,7 +98,8 @@ impl SupervisorNotifier {
     pub(crate) fn notify_ready(&self) {
         close_unclaimed();
         for address in raftmq_world::unused_listeners() {
-            tracing::warn!(event = "host-setup", %address, "inherited a socket for an address that is not served; clients wait there without an answer");
+            tracing::warn!(event = "host-setup", %address, "inherited a socket for an address that this node does not serve; clients that connect to \
+                 that address get no answer");
         }
         self.send(READY);
     }

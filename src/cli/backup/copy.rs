@@ -123,7 +123,10 @@ async fn back_up_before_expiry(
             done => return done,
         }
     }
-    bail!("{Expired}: {TOO_SLOW_REMEDY}; with an archive, a longer local retention helps too")
+    bail!(
+        "{Expired}: {TOO_SLOW_REMEDY}. If you use an archive, you can also keep messages longer on the \
+         local disk"
+    )
 }
 
 /// The members of a group that answer.
@@ -202,7 +205,8 @@ async fn back_up(
     let (from, to) = (manifest.end(), log.committed_end);
     ensure!(
         from <= to,
-        "the backup in {} is newer than the log of every member that answers",
+        "cannot update the backup, because the backup in {} is newer than the log of every member that \
+         answers",
         location.name()
     );
     print_line(format_args!("{name}: {} to copy", format_bytes(to - from)))?;
@@ -241,7 +245,8 @@ async fn back_up(
         && growth > to - from
     {
         tracing::warn!(
-            "{name}: the log has grown by {} meanwhile, faster than it was copied: {TOO_SLOW_REMEDY}",
+            "{name}: the log has grown by {} during the backup, which is faster than the backup could copy \
+             it: {TOO_SLOW_REMEDY}",
             format_bytes(growth)
         );
     }
@@ -250,12 +255,16 @@ async fn back_up(
 
 /// Returns a manifest with the files of earlier runs that a backup of `log` can keep.
 async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Result<Manifest> {
-    let group_id = log.group_id.clone().context("this member is not in a broker group yet")?;
+    let group_id = log
+        .group_id
+        .clone()
+        .context("cannot make a backup, because this member is not in a broker group yet")?;
     let complete = Manifest::read(location, COMPLETE_FILE).await?;
     if let Some(other) = complete.as_ref().filter(|complete| complete.group_id != group_id) {
         bail!(
-            "{} has a backup of the broker group {}, but this broker group has the id {group_id}. A restored or recovered broker \
-             group gets a new id and needs a new backup, so give it another place",
+            "{} has a backup of the broker group {}, but this broker group has the id {group_id}. A \
+             restored or recovered broker group gets a new id and needs a new backup, so give it another \
+             place for its backup",
             location.name(),
             other.group_id
         );
@@ -269,8 +278,8 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
         parts.take_while(|part| files.get(&part.file_name()) == Some(&part.len())).collect();
     if let Some(frozen) = first_frozen(location, &parts).await? {
         print_line(format_args!(
-            "{}: {} is in a storage class without instant reads, so the backup is written again from there. To avoid that, \
-             leave the backup out of the bucket's lifecycle rules",
+            "{}: {} is in a storage class without instant reads, so the backup is written again from that \
+             file onward. To avoid this, exclude the backup from the bucket's lifecycle rules",
             log.broker_name,
             location.name_of(&parts[frozen].file_name())
         ))?;
@@ -306,7 +315,10 @@ async fn finish(location: &Location, manifest: &Manifest) -> anyhow::Result<()> 
     let files = location.files().await?;
     let mut needed = manifest.parts.iter().map(Part::file_name).chain(manifest.snapshot_name());
     if let Some(missing) = needed.find(|file| !files.contains_key(file)) {
-        bail!("{} was removed meanwhile: make only one backup at a time", location.name_of(&missing));
+        bail!(
+            "cannot complete the backup, because {} was removed meanwhile: make only one backup at a time",
+            location.name_of(&missing)
+        );
     }
     manifest.write(location, COMPLETE_FILE).await?;
     if files.keys().any(|file| manifest.has_outlived(file)) {
@@ -382,9 +394,12 @@ impl PartCutter<'_> {
             let description = corruption.description;
             ensure!(
                 failures < self.frames.source.member_count(),
-                "no member has an intact copy of this: {description}"
+                "no member has an intact copy of this part of the log: {description}"
             );
-            tracing::warn!("another member is asked for this: {description}");
+            tracing::warn!(
+                "another member is asked for this part of the log, because one copy is corrupt: \
+                 {description}"
+            );
             self.frames.source.change_member();
             self.frames.seek(corruption.range.start, chain);
         }
@@ -394,6 +409,6 @@ impl PartCutter<'_> {
         let end = last.header.end();
         let (start, checksum) = (end - bytes.len() as u64, crc32c::crc32c(&bytes));
         let part = Part { start, end, checksum, last_entry: last.header.index, chain: last.checksum };
-        self.parts.send((part, bytes)).await.ok().context("a part was not written")
+        self.parts.send((part, bytes)).await.ok().context("a part of the backup was not written")
     }
 }

@@ -117,7 +117,8 @@ impl Manifest {
     }
 
     fn decode(bytes: &[u8]) -> anyhow::Result<Self> {
-        const CORRUPT: &str = "it is corrupt; keep the files, and make a backup in another location";
+        const CORRUPT: &str =
+            "it is corrupt; keep the backup's files, and make a new backup in another location";
         let ManifestFile { format, checksum, backup } = serde_json::from_slice(bytes).context(CORRUPT)?;
         ensure!(format == FORMAT, "it has format {format}, and this release reads format {FORMAT}");
         ensure!(checksum == crc32c::crc32c(backup.get().as_bytes()), CORRUPT);

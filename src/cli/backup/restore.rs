@@ -22,8 +22,8 @@ use crate::cli::recover::{
 use crate::output::print_line;
 
 /// A broker group that still runs corrects the restored users. After a restore of the whole cluster, nothing can.
-const REVOCATION_NOTICE: &str = "if you restore the whole cluster, the users and secrets that you have revoked since the backup \
-                                 work again, so revoke them again";
+const REVOCATION_NOTICE: &str = "if you restore the whole cluster, the users and secrets that you have revoked since the backup work \
+     again. Revoke these users and secrets again";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {
@@ -58,7 +58,10 @@ pub(crate) struct RestoreArgs {
 pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()> {
     let backup = BackupLog::open(&args.place, args.broker.as_deref()).await?;
     if backup.manifest.is_unconfirmed {
-        print_line("no leader answered the last run of this backup, so it may be older than its date")?;
+        print_line(
+            "no leader answered the last run of this backup, so the backup's data may be older than its \
+             date suggests",
+        )?;
     }
     let Some(path) = &args.dir else {
         let world = world.clone();
@@ -70,11 +73,12 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     let frames = Frames::new(backup, extent)?;
     let old_group: GroupId = manifest.group_id.parse().context("read the broker group's id in the backup")?;
     let old_address = manifest.nodes.iter().find(|(id, _)| *id == node).map(|(_, address)| address.clone());
-    let address = args
-        .raft
-        .clone()
-        .or(old_address)
-        .with_context(|| format!("the old broker group had no node {node}: set --raft HOST:PORT"))?;
+    let address = args.raft.clone().or(old_address).with_context(|| {
+        format!(
+            "the node's address is unknown, because the old broker group had no node {node}: set --raft \
+             HOST:PORT"
+        )
+    })?;
     check_last_entry(args.before_entry, &manifest, snapshot.as_ref())?;
     check_directory(args, path, &manifest, world)?;
     if !args.as_copy {
@@ -146,14 +150,14 @@ fn check_directory(
     let dir = path.display();
     let files = world.disk.list(path).with_context(|| format!("list {dir}"))?;
     let is_empty = files.iter().all(|path| path.ends_with("lost+found") || path.ends_with("groups"));
-    ensure!(is_empty, "{dir} is not empty: name a new directory");
+    ensure!(is_empty, "cannot restore the backup, because {dir} is not empty: name a new directory");
     let needed = manifest.end() - manifest.start;
     let absolute = std::path::absolute(path)?;
     let free =
         absolute.ancestors().find_map(|dir| world.disk.usage(dir).ok()).map_or(u64::MAX, |usage| usage.free);
     ensure!(
         needed < free || args.before_entry.is_some(),
-        "the log takes {}, and the disk of {dir} has {} free",
+        "cannot restore the backup, because the log takes {}, and the disk of {dir} has {} free",
         format_bytes(needed),
         format_bytes(free)
     );
@@ -166,9 +170,10 @@ async fn check_old_group_is_gone(manifest: &Manifest, world: &World) -> anyhow::
         join_all(manifest.nodes.iter().map(|(_, address)| accepts_connections(address, world))).await;
     match manifest.nodes.iter().zip(answers).find(|(_, answers)| *answers) {
         Some(((node, address), _)) => bail!(
-            "node {node} of the old group answers at {address}, or a node from an earlier restore does. Stop that node \
-             permanently. If the node still has its data, `raftmq recover` loses fewer messages than a backup. To read the \
-             backup while the old broker group is running, add --as-copy"
+            "cannot restore the backup, because node {node} of the old group answers at {address}, or a \
+             node from an earlier restore answers there. Stop that node permanently. If the node still has \
+             its data, `raftmq recover` loses fewer messages than a backup. To read the backup while the \
+             old broker group is running, add --as-copy"
         ),
         None => Ok(()),
     }

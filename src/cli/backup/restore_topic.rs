@@ -73,14 +73,20 @@ pub(super) async fn run(
     before_entry: Option<u64>,
     world: World,
 ) -> anyhow::Result<()> {
-    let name = args.topic.as_deref().context("name --dir or --topic")?;
+    let name = args.topic.as_deref().context("cannot tell what to restore: name --dir or --topic")?;
     let target = Target::connect(args, name, &backup.manifest.broker_name, world).await?;
     if backup.manifest.has_archive {
-        print_line("messages that are only in the archive are left out: `raftmq log archived` reads them")?;
+        print_line(
+            "messages that are only in the archive are left out of the restore. To read these messages, \
+             run `raftmq log archived`",
+        )?;
     }
     let finding = Box::pin(topic_history::find(backup, name, before_entry));
     let incarnation = with_progress(finding, || "Reading the backup".to_owned()).await?;
-    let settings = incarnation.settings.as_ref().context("the backup lacks the topic's settings")?;
+    let settings = incarnation
+        .settings
+        .as_ref()
+        .context("cannot restore the topic, because the backup does not contain the topic's settings")?;
     let messages = || TopicMessages::new(backup, name, &incarnation);
     let queues = incarnation.queues.max(settings.queues());
     let is_new = target.create(queues).await?;
@@ -102,8 +108,11 @@ pub(super) async fn run(
         let sent = AtomicU64::new(skipped);
         let progress =
             || format!("{} of {} messages are restored", sent.load(Ordering::Relaxed), incarnation.messages);
-        let remedy =
-            if args.append { "another run appends all messages again" } else { "another run continues" };
+        let remedy = if args.append {
+            "if you run this command again, it appends all messages again"
+        } else {
+            "another run continues"
+        };
         let sending = Box::pin(target.send_all(messages()?, restored, &sent));
         with_progress(sending, progress).await.with_context(|| format!("{}, and {remedy}", progress()))?;
     }
@@ -122,14 +131,18 @@ impl Target {
         let topic = args.into.as_deref().unwrap_or(name).to_owned();
         ensure!(
             !is_system_topic(&topic) && !topic.starts_with(RETRY_PREFIX),
-            "the broker writes {topic} itself: name another topic with --into"
+            "cannot restore into this topic, because the broker writes {topic} itself: name another topic \
+             with --into"
         );
         let target = args.target.resolve(&world)?;
         let name_servers = target.name_servers(args.namesrv.as_deref()).await?;
         let world = target.world;
         let service = RemoteService::new(world.network.clone(), target.addresses);
         let client = Client::new(ClientConfig { world, ..ClientConfig::new(&name_servers) });
-        client.cluster_info().await.context("name the broker group's name servers with --namesrv")?;
+        client
+            .cluster_info()
+            .await
+            .context("cannot query the name servers: name the broker group's name servers with --namesrv")?;
         let consumer = PullConsumer::new(client.clone(), "TOOLS_CONSUMER")?;
         Ok(Self { service, client, consumer, broker: broker.to_owned(), topic })
     }
@@ -170,7 +183,7 @@ impl Target {
         self.service
             .execute(change.into())
             .await
-            .context("the messages are restored, but not the settings")?;
+            .context("the messages are restored, but not the settings of the topic")?;
         Ok(())
     }
 
@@ -216,9 +229,10 @@ impl Target {
         }
         ensure!(
             unchecked.is_empty(),
-            "{} has other messages than the backup: producers have sent new messages, delayed messages became due after the \
-             deletion, or messages have expired. Restore --into another topic, or add --append to store the backup's messages \
-             after the existing messages",
+            "cannot restore the topic, because {} has other messages than the backup. Either producers \
+             have sent new messages, delayed messages became due after the deletion, or messages have \
+             expired. Restore --into another topic, or add --append to store the backup's messages after \
+             the existing messages",
             self.topic
         );
         Ok(counts)
@@ -229,7 +243,11 @@ impl Target {
         let queue = self.queue(old.queue_id);
         let options = PullOptions { max_messages: 1, ..PullOptions::default() };
         let pulled = self.consumer.pull(&queue, offset, options).await.with_context(|| {
-            format!("queue {} has messages already, which cannot be compared with the backup", old.queue_id)
+            format!(
+                "queue {} has messages already, and this command cannot compare these messages with the \
+                 backup",
+                old.queue_id
+            )
         })?;
         Ok(pulled.messages.first().is_some_and(|new| {
             (old.sys_flag & sys_flag::COMPRESSED != 0 || new.body == old.body)
@@ -271,10 +289,12 @@ impl Target {
                     {
                         ensure!(
                             !self.has_at(&old, expected).await?,
-                            "a second run restores this topic at the same time, and queue {id} has a duplicate: wait until that \
-                                run ends"
+                            "a second run of this command is restoring this topic at the same time, so \
+                             queue {id} has a duplicate message: wait until the other run ends"
                         );
-                        tracing::warn!("queue {id} has got other messages between the restored ones");
+                        tracing::warn!(
+                            "queue {id} has received other messages between the restored messages"
+                        );
                     }
                     sent.fetch_add(1, Ordering::Relaxed);
                 }

@@ -22,7 +22,7 @@ impl BackupLog {
         let location = match (broker_name, &root.folders().await?[..]) {
             (Some(name), _) => root.of_broker(name)?,
             (None, [name]) => root.of_broker(name)?,
-            (None, []) => bail!("{place} has no backup: name the location that `raftmq backup` was given"),
+            (None, []) => bail!("{place} has no backup: name the location that you gave to `raftmq backup`"),
             (None, names) => bail!("{place} has the folders {}: choose one with --broker", names.join(", ")),
         };
         let manifest = Manifest::read(&location, COMPLETE_FILE).await?;

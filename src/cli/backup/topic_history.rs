@@ -66,10 +66,17 @@ pub(super) async fn find(
             format!("--before-entry {} for {}", own.before_entry, counted(own.messages, "message"))
         };
         let choices: Vec<_> = found.iter().map(choice).collect();
-        bail!("{name} was deleted and created again. Choose one, from old to new: {}", choices.join("; "));
+        bail!(
+            "{name} was deleted and created again. Choose one version of the topic, listed from old to \
+             new: {}",
+            choices.join("; ")
+        );
     }
     found.pop().with_context(|| {
-        format!("the backup has no messages of {}; `raftmq log messages` shows what it has", quoted(name))
+        format!(
+            "the backup has no messages of {}; `raftmq log messages` shows the messages in the backup",
+            quoted(name)
+        )
     })
 }
 
@@ -155,7 +162,9 @@ impl<'a> TopicMessages<'a> {
                     ..decoded
                 }));
             }
-            let frame = next_entry(&mut self.frames).await?.context("the backup has changed meanwhile")?;
+            let frame = next_entry(&mut self.frames)
+                .await?
+                .context("the backup has changed while this command was reading it")?;
             self.records = records_of(&frame, self.name)?;
         }
         Ok(None)

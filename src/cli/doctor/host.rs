@@ -40,7 +40,7 @@ fn judge_kernel(release: &str) -> Finding {
             "checkpoints of many queues are slow"
         }
         (Some(Ok(_)), Some(Ok(_))) => {
-            "connections do not outlive a crash, and checkpoints of many queues are slow"
+            "client connections close if the broker crashes, and checkpoints of many queues are slow"
         }
         _ => return Finding::warning("kernel", "the version is unknown: mount /proc"),
     };
@@ -53,7 +53,8 @@ pub(super) fn open_files() -> Finding {
         Some(limit) if limit < OPEN_FILES_ADVISED => Finding::warning(
             "open files",
             format_args!(
-                "at most {limit} here, and each client needs one: allow {OPEN_FILES_ADVISED}, as the systemd unit does"
+                "at most {limit} files can be open, and each client needs one open file: raise the limit \
+                 to {OPEN_FILES_ADVISED}, as the systemd unit does"
             ),
         ),
         Some(limit) => Finding::ok("open files", format_args!("at most {limit}")),
@@ -69,7 +70,8 @@ pub(super) fn memory_maps() -> Finding {
         Some(limit) => Finding::warning(
             "memory maps",
             format_args!(
-                "at most {limit}, and each segment needs one: set vm.max_map_count to {MEMORY_MAPS_ADVISED}"
+                "at most {limit} memory maps are allowed, and each segment needs one memory map: set \
+                 vm.max_map_count to {MEMORY_MAPS_ADVISED}"
             ),
         ),
         None => Finding::warning("memory maps", "the limit is unknown: mount /proc"),
@@ -85,7 +87,7 @@ pub(super) fn clock() -> Finding {
         ),
         None => Finding::warning(
             "clock",
-            "the kernel does not tell whether it is synchronized: check that on the host",
+            "the kernel does not report whether the clock is synchronized: check the clock on the host",
         ),
     }
 }
@@ -123,7 +125,7 @@ fn judge_file_system(dir: &Path, mounts: &str) -> Finding {
         "tmpfs" | "ramfs" => "which loses all messages when the machine restarts",
         "overlay" => "which is deleted with its container",
         _ if kind.starts_with("nfs") || kind.starts_with("fuse") || kind == "cifs" => {
-            "which may not keep synced data or locks"
+            "which may lose synced data, and may not support file locks"
         }
         _ => "where checkpoints of many queues are slow",
     };
@@ -144,12 +146,12 @@ fn free_space(dir: &Path, args: &BrokerArgs, world: &World) -> Finding {
     if usage.free <= reserve {
         Finding::failure(
             "disk space",
-            format_args!("{text}, less than disk_reserve, so messages are refused: free some space"),
+            format_args!("{text}, which is less than disk_reserve, so messages are refused: free some space"),
         )
     } else if usage.free < reserve.saturating_add(2 * args.segment_size) {
         Finding::warning(
             "disk space",
-            format_args!("{text}, less than two segments and the reserve: free some space"),
+            format_args!("{text}, which is less than two segments plus disk_reserve: free some space"),
         )
     } else {
         Finding::ok("disk space", text)
@@ -174,7 +176,9 @@ fn measure_syncs(scratch: &Path, world: &World) -> io::Result<Vec<Duration>> {
         }
     }
     if file.bytes()[0] != 1 {
-        return Err(io::Error::other("a memory map does not show what was written"));
+        return Err(io::Error::other(
+            "data that was written to a file is not visible in the file's memory map",
+        ));
     }
     times.sort_unstable();
     Ok(times)
@@ -184,7 +188,7 @@ fn judge_syncs(dir: &Path, times: io::Result<Vec<Duration>>) -> Finding {
     let times = match times {
         Ok(times) => times,
         Err(error) => {
-            let remedy = "run this as the node's user, or choose another dir";
+            let remedy = "run this command as the node's user, or choose another dir";
             return Finding::failure(
                 "disk sync",
                 format_args!("cannot write in {}: {error}: {remedy}", dir.display()),

@@ -89,7 +89,8 @@ fn read_settings(flags: &SettingFlags, world: &World) -> Result<(Config, Finding
         {
             sources.set_default(key, value);
         }
-        let text = "no node's settings were found, so the defaults are checked; --config names a file";
+        let text = "no node's settings were found, so the defaults are checked. To check a settings file, name it \
+             with --config";
         return Ok((sources.resolve()?, Finding::warning("settings", text)));
     }
     let config = sources.resolve()?;

@@ -39,8 +39,8 @@ pub(super) async fn check(config: &Config, world: &World) -> Vec<Finding> {
         && name.starts_with("raftmq")
     {
         let text = format!(
-            "a node runs at {} as process {process_id}, but cannot be examined: {error:#}. If it is another \
-             node, choose other ports",
+            "a node runs at {} as process {process_id}, but cannot be examined: {error:#}. If that process \
+             is another node, choose other ports for this node",
             args.admin
         );
         return vec![Finding::failure("node", text)];
@@ -104,7 +104,7 @@ async fn archive(args: &BrokerArgs, states: &[ClusterResponse], world: &World) -
         let owner = if group_id.is_some() {
             "no other broker group owns it"
         } else {
-            "a running node checks its owner"
+            "only a running node checks which broker group owns it"
         };
         let success = format!("{}/{broker_name} allows all requests; {owner}", bucket.name());
         let owner_key = format!("{broker_name}/owner");
@@ -113,8 +113,8 @@ async fn archive(args: &BrokerArgs, states: &[ClusterResponse], world: &World) -
         findings.push(match probe.run(&bucket, world).await {
             Ok(()) if is_running && is_missing(&*bucket, &owner_key).await => {
                 let text = format!(
-                    "{}/{owner_key} is missing, so nothing is uploaded: check --archive. If the file is \
-                     lost, run `raftmq archive take-over`",
+                    "{}/{owner_key} is missing, so nothing is uploaded to the archive: check --archive. If \
+                     the file is lost, run `raftmq archive take-over`",
                     bucket.name()
                 );
                 Finding::warning("archive", text)
@@ -141,8 +141,9 @@ async fn foreign_address(args: &BrokerArgs, world: &World) -> Option<Finding> {
     let resolved = timeout(CONNECT_TIMEOUT, world.network.resolve(address)).await.ok()?.ok()?;
     let error = world.network.listen((resolved.ip(), 0).into()).err()?;
     let text = format!(
-        "these are the settings of node {} at {address}, which is no address of this host. If the folders of two hosts were \
-         swapped, install the folder that `raftmq init` wrote for this host. If the host is behind NAT, you can ignore this",
+        "these are the settings of node {} at {address}, which is not an address of this host. If the \
+         folders of two hosts were swapped, install the folder that `raftmq init` wrote for this host. If \
+         the host is behind NAT, you can ignore this warning",
         args.id
     );
     (error.kind() == std::io::ErrorKind::AddrNotAvailable).then(|| Finding::warning("host", text))
@@ -167,14 +168,15 @@ fn ports(args: &BrokerArgs, world: &World) -> Vec<Finding> {
         (_, Some(occupant)) => Finding::failure(
             "port",
             format_args!(
-                "{address} is in use by {occupant}: stop that program, or choose another port. If it is this node, name its \
-                 settings with --config"
+                "{address} is in use by {occupant}: stop that program, or choose another port. If that \
+                 program is this node, name the node's settings file with --config"
             ),
         ),
         (Err(error), None) => Finding::failure(
             "port",
             format_args!(
-                "cannot listen on {address}: {error}: check that these settings are those of this host, or choose one of its addresses"
+                "cannot listen on {address}: {error}: check that these settings belong to this host, or \
+                 choose one of this host's addresses"
             ),
         ),
     };
@@ -217,7 +219,10 @@ async fn missing_routes(address: &str, states: &[ClusterResponse], world: &World
     let name = &states.iter().find(|state| state.ready && !routed.contains(&state.broker_name))?.broker_name;
     Some(Finding::warning(
         "name server",
-        format_args!("{address} has no routes to {name}: the leader has to reach it"),
+        format_args!(
+            "{address} has no routes to {name}: check that the leader of this broker group can reach this \
+             name server"
+        ),
     ))
 }
 
@@ -235,7 +240,7 @@ fn judge_member(state: &ClusterResponse) -> Vec<Finding> {
         Some(reason) => Finding::failure("node", format_args!("the member of {name} is not ready: {reason}")),
         None => Finding::failure(
             "node",
-            format_args!("the member of {name} knows no leader: start the other nodes"),
+            format_args!("the member of {name} has no leader: start the other nodes"),
         ),
     }];
     let corrupt =

@@ -48,7 +48,8 @@ pub(super) async fn write(
         files.push(("file.log".to_owned(), text));
     }
     let archive = pack(&files, world.clock.now_ms().unsigned_abs() / 1000).context("pack the report")?;
-    write_private(path, &archive).context("the report needs the name of a new file")
+    write_private(path, &archive)
+        .context("cannot write the report: give the name of a file that does not exist yet")
 }
 
 /// Returns the states, metrics and latest log lines of the node. A failed request leaves its error in the file.

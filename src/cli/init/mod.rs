@@ -178,29 +178,42 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
     let mut plan = Plan::read(out)?;
     let last_id = plan.hosts.keys().copied().max().unwrap_or(0);
     let id = args.id.map_or(last_id.saturating_add(1), |id| id.get().into());
-    ensure!(last_id < id && id <= u16::MAX.into(), "--id needs a number above {last_id}, and up to 65535");
+    ensure!(
+        last_id < id && id <= u16::MAX.into(),
+        "cannot add the host: --id needs a number above {last_id}, and up to 65535"
+    );
     ensure!(
         !args.join_cluster || !matches!(plan.address, Some(SharedAddress::Floating { .. })),
-        "a virtual IP (--floating) leads to one node, which needs a replica of every broker group: leave out --join-cluster"
+        "cannot use --join-cluster with a virtual IP (--floating). A virtual IP leads to only one node, so \
+         that node needs a replica of every broker group: leave out --join-cluster"
     );
     let mut change =
         if args.join_cluster { "cluster rebalance".to_owned() } else { format!("member add {id}") };
     let mut cleanup = String::new();
     if let Some(lost) = &args.replace {
         let lost_id = plan.node_at(lost).with_context(|| {
-            format!("{lost} is not in the broker group: give --replace one of {:?}", plan.hosts.values())
+            format!(
+                "cannot replace this host, because {lost} is not in the broker group: give --replace one \
+                 of {:?}",
+                plan.hosts.values()
+            )
         })?;
         plan.hosts.remove(&lost_id);
         change = format!("member replace {lost_id} {id}");
         if lost != host {
             cleanup = format!(
-                "\nThe other nodes warn of {lost}:9876 until they restart without it in `namesrv`.\n"
+                "\nThe other nodes log warnings about {lost}:9876 until you remove that address from \
+                 `namesrv` and restart them.\n"
             );
         }
     }
-    ensure!(plan.node_at(host).is_none(), "{host} is in the broker group already: use its folder again");
-    let member_id =
-        *plan.hosts.keys().next().context("no host would be left to join: leave out --replace")?;
+    ensure!(
+        plan.node_at(host).is_none(),
+        "cannot add this host, because {host} is in the broker group already: use its folder again"
+    );
+    let member_id = *plan.hosts.keys().next().context(
+        "cannot replace the only host, because no host would be left to join: leave out --replace",
+    )?;
     plan.hosts.insert(id, host.to_owned());
     plan.check()?;
 
@@ -273,7 +286,9 @@ fn write_group(plan: &Plan, out: &Path) -> anyhow::Result<()> {
 }
 
 fn read_secret(path: &Path) -> anyhow::Result<Vec<u8>> {
-    fs::read(path).with_context(|| format!("the new host needs {}: put that file back", path.display()))
+    fs::read(path).with_context(|| {
+        format!("cannot read {}, which the new host needs: put that file back", path.display())
+    })
 }
 
 fn create_dir(dir: &Path) -> anyhow::Result<()> {

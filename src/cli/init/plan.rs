@@ -96,8 +96,8 @@ impl Plan {
             {
                 ensure!(
                     sources.is_empty() || sources.iter().any(|source| source.is_ipv4() == own.is_ipv4()),
-                    "the balancer cannot connect to {host} from {sources:?}: name the host and \
-                     --balancer-source in the same version of IP"
+                    "the balancer cannot connect to {host} from {sources:?}: use the same version of IP \
+                     (IPv4 or IPv6) for the host and for --balancer-source"
                 );
             }
             if let Some(SharedAddress::Floating { ip, .. }) = &self.address {

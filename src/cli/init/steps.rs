@@ -40,14 +40,16 @@ pub(super) fn start_address(plan: &Plan, out: &Path, adds_host: bool) -> String 
                 false => "run `init` with --balancer or --floating instead",
             };
             format!(
-                "\nWhen the leader's host is lost, sends can fail for 30 s or more, as clients keep its address.\n\
-                 A load balancer or a virtual IP shortens that to seconds, and is recommended: {remedy}.\n"
+                "\nWhen the leader's host is lost, sends can fail for 30 s or more, because clients keep \
+                 using that host's address.\nA load balancer or a virtual IP shortens this time to \
+                 seconds, and is recommended: {remedy}.\n"
             )
         }
         Some(SharedAddress::Floating { .. }) => {
             let order = match adds_host {
                 true => {
-                    "\nAll these files have changed. Do the new host last, or it takes the virtual IP too."
+                    "\nThe keepalived files of all hosts have changed. Install the file on the new host \
+                     last, because otherwise the new host also takes the virtual IP."
                 }
                 false => "",
             };

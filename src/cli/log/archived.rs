@@ -68,7 +68,11 @@ impl Gaps {
         };
         let missing = last.saturating_add(1)..queue_offset;
         if !missing.is_empty() && last_ms <= *times.end() && store_timestamp_ms >= *times.start() {
-            note(&format!("queue {queue_id} lacks the offsets {} to {}", missing.start, missing.end - 1));
+            note(&format!(
+                "queue {queue_id} is missing the offsets {} to {}",
+                missing.start,
+                missing.end - 1
+            ));
             self.messages = self.messages.saturating_add(missing.end.abs_diff(missing.start));
         }
     }
@@ -81,7 +85,10 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>, now_ms: i64
     let times = since_ms.unwrap_or(i64::MIN)..=until_ms.unwrap_or(i64::MAX);
     ensure!(!times.is_empty(), "--since has to be before --until");
     let place = Place::parse(&args.archive).map_err(|expected| {
-        anyhow!("{} is no archive: name {expected}", quoted(&Place::without_login(&args.archive)))
+        anyhow!(
+            "{} is not a valid location for an archive: name {expected}",
+            quoted(&Place::without_login(&args.archive))
+        )
     })?;
     let bucket = archive_bucket::open(&place)?;
     let root = Location::open(&args.archive, false)?;
@@ -128,11 +135,11 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>, now_ms: i64
             }
         }
     }
-    ensure!(skipped == 0, "messages may be missing, as {} could not be read", counted(skipped, "part"));
+    ensure!(skipped == 0, "messages may be missing, because {} could not be read", counted(skipped, "part"));
     let missing = counted(gaps.messages, "message");
     ensure!(
         gaps.messages == 0,
-        "the archive lacks {missing}: look for deleted objects in the store's versions"
+        "the archive lacks {missing}: look for deleted objects in the version history of the object store"
     );
     ensure!(has_printed, "{} has no such messages: check the URL, --topic and the times", folder.name());
     Ok(())
@@ -142,9 +149,17 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>, now_ms: i64
 async fn choose_folder(parent: &Location, named: Option<&str>, flag: &str) -> anyhow::Result<String> {
     let folders = parent.folders().await?;
     match (named, folders.as_slice()) {
-        (_, []) => bail!("{} has no folder of objects: name the nodes' --archive", parent.name()),
+        (_, []) => bail!(
+            "cannot find an archive, because {} has no folder of objects: give the location that the nodes \
+             have in --archive",
+            parent.name()
+        ),
         (None, [only]) => Ok(only.clone()),
         (Some(name), _) if folders.iter().any(|own| own == name) => Ok(name.to_owned()),
-        _ => bail!("choose a folder of {} with {flag}: {}", parent.name(), one_line(folders.join(", "))),
+        _ => bail!(
+            "cannot tell which folder to read: choose a folder of {} with {flag}: {}",
+            parent.name(),
+            one_line(folders.join(", "))
+        ),
     }
 }

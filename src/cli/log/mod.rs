@@ -25,11 +25,12 @@ use verify::LogFacts;
 const DIRECTORY_REMEDY: &str = "If the broker group has other members, start this node: it replaces corrupt entries with the \
     copies of the other members, and rebuilds corrupt small files. A node that is alone cannot repair its log. Restore a backup \
     with `raftmq restore`. If you have no backup, save the readable messages with `raftmq log messages --json`.";
-const MEMBER_REMEDY: &str = "The member replaces a corrupt entry with another member's copy when it reads that entry, and checks \
-    its whole log after each start. Restart the member, and verify again. A member that is alone needs a backup.";
+const MEMBER_REMEDY: &str = "When the member reads a corrupt entry, it replaces the entry with another member's copy. The member \
+     also checks its whole log after each start. Restart the member, and verify again. If the broker group \
+     has no other member, restore a backup.";
 const ARCHIVE_NOTE: &str = "This reads the local log. `raftmq log archived` reads the older messages.";
-const BACKUP_REMEDY: &str = "Keep this backup, as it may have messages that the broker group has deleted, and make a new backup \
-    in another location. `raftmq restore --before-entry` restores up to the first corrupt entry.";
+const BACKUP_REMEDY: &str = "Keep this backup, because it may have messages that the broker group has deleted. Make a new backup \
+     in another location. `raftmq restore --before-entry` restores up to the first corrupt entry.";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArgs {
@@ -71,7 +72,10 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     let action = match &args.verb {
         LogVerb::OfLog(action) => action,
         LogVerb::Archived(of) => {
-            ensure!(!sources.contains(&true), "an archive is read without --dir, --addr and --backup");
+            ensure!(
+                !sources.contains(&true),
+                "`raftmq log archived` reads only the archive: leave out --dir, --addr and --backup"
+            );
             return Box::pin(archived::print(of, args.broker.as_deref(), world.clock.now_ms()))
                 .await
                 .or_else(unless_closed);
@@ -84,7 +88,8 @@ pub(crate) async fn run(args: &LogArgs, world: &World) -> anyhow::Result<()> {
     if let Some(dir) = &args.dir {
         ensure!(
             args.broker.is_none(),
-            "a directory has only one broker group: use --dir DIR/groups/NAME instead of --broker"
+            "cannot use --broker with --dir, because a directory has only one broker group: use --dir \
+             DIR/groups/NAME instead of --broker"
         );
         let log = DirectoryLog::open(dir, world)?;
         let (identity, extent) = (log.0.identity(), log.extent());

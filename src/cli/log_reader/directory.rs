@@ -18,7 +18,10 @@ impl DirectoryLog {
     pub(crate) fn open(dir: &Path, world: &World) -> anyhow::Result<Self> {
         StoppedStore::open(world.disk.clone(), dir).map(Self).map_err(|error| match error {
             StoreError::InUse { .. } => {
-                anyhow!("{error}: stop its node, or read the running member with --addr")
+                anyhow!(
+                    "{error}: stop the node that uses this directory, or read the running member with \
+                     --addr"
+                )
             }
             other => other.into(),
         })

@@ -33,10 +33,10 @@ impl std::error::Error for Expired {}
 /// Asks the member at `addr` which part of the log it has.
 pub(crate) async fn describe(client: &AdminClient<'_>, addr: &str) -> anyhow::Result<CommitLogView> {
     client.fetch(addr, "/commitlog").await.map_err(|error| match error.downcast_ref() {
-        Some(Problem { kind: ProblemKind::NotFound, .. }) => {
-            error.context("ask for the log; a member of an earlier release does not serve it")
-        }
-        _ => error.context("ask for the log"),
+        Some(Problem { kind: ProblemKind::NotFound, .. }) => error.context(
+            "cannot get the log from the member; a member of an earlier release does not serve its log",
+        ),
+        _ => error.context("cannot get the log from the member"),
     })
 }
 

@@ -226,7 +226,7 @@ impl<S: LogSource> Frames<S> {
         }
         if self.chain.is_some_and(|chain| chain != header.chain) {
             return corrupt(format!(
-                "entry {} does not continue the one before it, so it is from another log",
+                "entry {} does not continue the previous entry, so it belongs to another log",
                 header.index
             ));
         }

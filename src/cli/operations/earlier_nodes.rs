@@ -22,8 +22,10 @@ pub(super) async fn change(name: &str, group: &AdminClient<'_>, request: Request
         Request::ImportUsers(import) => ("POST", "/users".into(), json!({ "plain_acl": import.plain_acl })),
         _ => {
             let behind = group.leader().await?.0.nodes_of_earlier_releases().join(", ");
-            let why =
-                format!("not every member of {name} runs this release: upgrade and start {behind} first");
+            let why = format!(
+                "cannot make this change, because not every member of {name} runs this release: \
+                     upgrade and start {behind} first"
+            );
             return Err(ProblemKind::Refused.with(why).into());
         }
     };

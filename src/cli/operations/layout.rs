@@ -112,7 +112,8 @@ async fn watch(operator: &Operator, id: u64) -> anyhow::Result<Value> {
                 continue;
             }
             Err(problem) => {
-                let remedy = "The change goes on: ask another node with `raftmq cluster layout --wait`";
+                let remedy = "The change continues. To follow its progress, ask another node with `raftmq cluster \
+                     layout --wait`";
                 return Err(ProblemKind::OutcomeUnknown.with(format!("{problem}. {remedy}")).into());
             }
         };

@@ -155,7 +155,7 @@ impl QueueArg {
         let invalid = |reason| ProblemKind::Invalid.with(format!("--queue {} {reason}", quoted(&text)));
         let parts = text.rsplit_once('/');
         if parts.is_some_and(|(name, _)| broker.get_or_insert_with(|| name.to_owned()) != name) {
-            return Err(invalid("names another broker group than --broker: leave out --broker"));
+            return Err(invalid("names a different broker group than --broker does: leave out --broker"));
         }
         let number = parts.map_or(&*text, |(_, number)| number).parse();
         number.map(Some).map_err(|_| invalid("is not of the form BROKER/QUEUE, as in broker-a/0"))
@@ -516,7 +516,8 @@ async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::
         return Err(ProblemKind::NotFound.with(problem).into());
     }
     if found.is_empty() {
-        let problem = "no message has this key or id: the message may have expired, or you may lack the right to read its topic";
+        let problem = "no message has this key or id: the message may have expired, or you may not have permission \
+             to read its topic";
         return Err(ProblemKind::NotFound.with(problem).into());
     }
     let messages = distinct_messages(&found);
@@ -526,7 +527,10 @@ async fn show_timelines(flags: Flags<SearchMessages>, world: &World) -> anyhow::
     let mut items = Vec::new();
     for message in messages.iter().take(limit) {
         let timeline = split_answer::<MessageDetails>(&operator.fetch(message.query()).await?)?.0.timeline;
-        anyhow::ensure!(!timeline.is_empty(), "an earlier release has no timelines: use `message search`");
+        anyhow::ensure!(
+            !timeline.is_empty(),
+            "cannot show timelines, because the node runs an earlier release: use `message search`"
+        );
         let rows = Table::of(&timeline).rows.into_iter();
         table.rows.extend(rows.map(|row| [vec![Cell::text(&message.id)], row].concat()));
         items.push(json!({ "id": message.id, "timeline": timeline }));

@@ -166,7 +166,10 @@ impl Operator {
         }
         if only.is_none() {
             let done = done.join(", ");
-            note(&format!("warning: brokers run RocketMQ or {EARLIER_RELEASE}, so this changes only {done}"));
+            note(&format!(
+                "warning: some brokers run RocketMQ or {EARLIER_RELEASE}, so this command changes only \
+                 {done}"
+            ));
         }
         Ok(done)
     }
@@ -380,9 +383,10 @@ impl Operator {
         with_progress(batches, || total.lock().summary()).await.map_err(|problem: Problem| {
             match total.lock().resent {
                 0 => problem,
-                resent => problem
-                    .kind
-                    .with(format!("{problem}; {resent} were resent before, and --all goes on with the rest")),
+                resent => problem.kind.with(format!(
+                    "{problem}; {resent} were resent before this error. To resend the remaining dead \
+                         letters, use --all"
+                )),
             }
         })
     }
@@ -404,8 +408,10 @@ impl Operator {
         with_progress(batches, || total.lock().summary()).await.map_err(|problem| {
             match total.lock().cancelled {
                 0 => problem,
-                done => ProblemKind::OutcomeUnknown
-                    .with(format!("{problem}; {done} were cancelled before: run this again")),
+                done => ProblemKind::OutcomeUnknown.with(format!(
+                    "{problem}; {done} were cancelled before this error. To cancel the remaining \
+                         messages, run this command again"
+                )),
             }
         })
     }

@@ -46,7 +46,8 @@ impl TargetLayout {
         while let Some(request) = self.next_change(&self.settled_layout(operator).await?) {
             let effect = request.effect();
             if effect == last {
-                let problem = "the last change has not had its effect: see `raftmq cluster layout`";
+                let problem = "cannot continue, because the previous change of the layout has not taken effect: see \
+                     `raftmq cluster layout`";
                 return Err(ProblemKind::Refused.with(problem).into());
             }
             last = effect;

@@ -106,7 +106,7 @@ impl<'a> DirectReader<'a> {
                 if matches!(error, ClientError::Refused { code: INVALID_FILTER_CODE, .. }) {
                     return Err(error.into());
                 }
-                tracing::warn!(queue = ?cursor.queue, %error, "a pull failed and is repeated");
+                tracing::warn!(queue = ?cursor.queue, %error, "a pull request failed, and is being retried");
                 sleep(FAILED_PULL_PAUSE).await;
             }
             for message in cursor.pulled.drain(..) {

@@ -71,7 +71,10 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
         .map_or(Ok(Position::First), |from| read_position("from", from, world.clock.now_ms()))?;
     let client = args.name_servers.connect(world, &args.topic).await?;
     let queues = client.fetch_queues(&args.topic).await.map_err(explain)?;
-    let unreadable = format!("topic {} has no queue that its permission lets consumers read", args.topic);
+    let unreadable = format!(
+        "cannot receive messages, because topic {} has no queue that consumers have permission to read",
+        args.topic
+    );
     ensure!(!queues.is_empty(), raftmq_api::ProblemKind::Refused.with(unreadable));
     let ends = try_join_all(queues.iter().map(|queue| client.max_offset(queue))).await.map_err(explain)?;
     let ends: Vec<_> = queues.into_iter().zip(ends).collect();
@@ -121,7 +124,7 @@ async fn until_signal(reading: impl Future<Output = anyhow::Result<()>>, follow:
         read = reading => read,
         name = signals.next() => {
             if !follow {
-                bail!("{name} before all messages were read");
+                bail!("stopped by {name} before all messages were read");
             }
             Ok(())
         }

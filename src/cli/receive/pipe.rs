@@ -49,7 +49,10 @@ impl OutputPipe {
             if is_closed {
                 return Err(ErrorKind::BrokenPipe.into());
             } else if !self.is_patient && began.elapsed() > FIRST_READ_TIMEOUT {
-                note("warning: nobody reads the output, so messages now count as consumed once written");
+                note(
+                    "warning: nobody reads the output, so each message now counts as consumed as soon as \
+                     it is written to the output",
+                );
                 self.pipe = None;
                 return Ok(());
             } else if began.elapsed() > SPIN_TIME {

@@ -84,13 +84,16 @@ fn for_each_line(
             input.take(UTF16_BYTES_MAX + 1).read_to_end(&mut bytes)?;
             ensure!(
                 bytes.len() as u64 <= UTF16_BYTES_MAX,
-                "a file in UTF-16 may have {} MiB: save it as UTF-8",
+                "the file is too large, because a file in UTF-16 may have {} MiB at most: save it as UTF-8",
                 UTF16_BYTES_MAX >> 20
             );
             Box::new(Cursor::new(decode_text(&bytes)))
         }
         [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..] => {
-            bail!("this looks like UTF-16 without a byte order mark: save it as UTF-8")
+            bail!(
+                "cannot read the input, because it looks like UTF-16 without a byte order mark: save it as \
+                 UTF-8"
+            )
         }
         _ => Box::new(input),
     };
@@ -104,7 +107,7 @@ fn for_each_line(
         if input.by_ref().take(LINE_BYTES_MAX).read_until(ending, &mut bytes)? == 0 {
             break;
         }
-        ensure!((bytes.len() as u64) < LINE_BYTES_MAX, "line {number} is longer than any message");
+        ensure!((bytes.len() as u64) < LINE_BYTES_MAX, "line {number} is longer than any message may be");
         let line = bytes.strip_prefix("\u{feff}".as_bytes()).filter(|_| number == 1).unwrap_or(&bytes);
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let parsed = match (line.strip_suffix(b"\r").unwrap_or(line), format) {
@@ -142,7 +145,7 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
             "lite_topic" => line.lite_topic = Some(text_of(value)),
             "priority" => {
                 let priority = text_of(value).parse::<u32>();
-                line.priority = Some(priority.context("priority has to be a whole number from 0 on")?);
+                line.priority = Some(priority.context("`priority` has to be an integer of 0 or more")?);
             }
             "keys" | "key" => {
                 let keys = serde_json::from_str::<Vec<&RawValue>>(value.get()).unwrap_or(vec![value]);
@@ -150,12 +153,13 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
             }
             "properties" => {
                 let properties: BTreeMap<String, &RawValue> =
-                    serde_json::from_str(value.get()).context("properties has to be an object")?;
+                    serde_json::from_str(value.get()).context("`properties` has to be a JSON object")?;
                 line.properties =
                     properties.into_iter().map(|(name, value)| (name, text_of(value))).collect();
             }
             "is_base64" => {
-                is_base64 = serde_json::from_str(value.get()).context("is_base64 has to be true or false")?
+                is_base64 =
+                    serde_json::from_str(value.get()).context("`is_base64` has to be true or false")?
             }
             name if STORED_FIELDS.contains(&name) => {}
             name => bail!(

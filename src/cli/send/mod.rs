@@ -144,7 +144,9 @@ impl SendArgs {
                 && !route.brokers.is_empty()
                 && route.brokers.keys().all(|name| route.leader(name).is_some())
             {
-                return Err(ProblemKind::Refused.with("the topic's permission allows no sends").into());
+                return Err(ProblemKind::Refused
+                    .with("the topic's permission does not allow sending")
+                    .into());
             }
         }
         let is_delayed =

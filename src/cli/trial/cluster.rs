@@ -435,7 +435,10 @@ impl Cluster<'_> {
             return print_json(&json!({ "items": items }));
         }
         for leader in unready_leaders {
-            note(&format!("warning: {leader}, but is not ready, perhaps for lack of a majority. `raftmq status` shows the cause"));
+            note(&format!(
+                "warning: {leader}, but is not ready, perhaps because a majority of the nodes is not \
+                 available. `raftmq status` shows the cause"
+            ));
         }
         Ok(())
     }
@@ -465,7 +468,9 @@ impl Cluster<'_> {
                     "the supervisor of node {node} has started no broker within {seconds} s{}",
                     self.dir.log_end(node)
                 ),
-                (_, None) => bail!("the live nodes in {dir} name no live leader within {seconds} s"),
+                (_, None) => {
+                    bail!("the running nodes in {dir} have not reported a running leader within {seconds} s")
+                }
             }
         }
     }
@@ -546,7 +551,9 @@ impl Cluster<'_> {
         for node in nodes {
             self.stop(node).await?;
             self.start(node).await?;
-            self.wait_until_served().await.context("no other node is restarted")?;
+            self.wait_until_served()
+                .await
+                .context("the restart has stopped, and no other node is restarted")?;
         }
         Ok(())
     }

@@ -127,7 +127,8 @@ impl TrialDirectory {
     pub(super) fn check_group(&self) -> anyhow::Result<()> {
         ensure!(
             self.has_group(),
-            "no group was started in {} (raftmq cluster up, or another --dir)",
+            "there is no trial cluster, because no group was started in {}: run `raftmq cluster up`, or \
+             choose another --dir",
             self.path.display()
         );
         Ok(())

@@ -118,15 +118,19 @@ impl<'a> Converter<'a> {
                 Outcome::expected("a full path on Linux, without variables")
             }
             "storePathRootDir" => {
-                Outcome::converted("dir", format!("{}-raftmq", value.trim_end_matches('/')))
-                    .note(true, "the files have another format, so they need a directory of their own")
+                Outcome::converted("dir", format!("{}-raftmq", value.trim_end_matches('/'))).note(
+                    true,
+                    "RaftMQ's files have a different format from RocketMQ's files, so they need a \
+                         directory of their own",
+                )
             }
             _ if key.starts_with("storePath") => match self.value("storePathRootDir") {
                 Some(root) if Path::new(value).starts_with(root) => {
                     Outcome::not_needed("all files of a node are in `dir`")
                 }
                 _ => Outcome::Unsupported(
-                    "all files of a node are in `dir`; if this path is on another disk, choose `dir` there"
+                    "all files of a node are in `dir`; if this path is on another disk, set `dir` to a \
+                     directory on that disk"
                         .into(),
                 ),
             },
@@ -136,7 +140,8 @@ impl<'a> Converter<'a> {
             "flushDiskType" if value.eq_ignore_ascii_case("ASYNC_FLUSH") => {
                 Outcome::converted("flush", "async").note(
                     true,
-                    "a power failure can then lose acknowledged messages, which the default, sync, prevents",
+                    "with this value, a power failure can lose acknowledged messages; the default value, \
+                     sync, prevents this loss",
                 )
             }
             "flushDiskType" => Outcome::expected("SYNC_FLUSH or ASYNC_FLUSH"),
@@ -207,7 +212,7 @@ impl<'a> Converter<'a> {
             ("dLegerSelfId", _, Some((id, _))) => Outcome::converted("id", id.to_string()),
             ("dLegerSelfId", _, None) => Outcome::expected("the name of a member in dLegerPeers"),
             _ if self.value("dLegerSelfId") == Some(value) => Outcome::converted("preferred", "true"),
-            _ => Outcome::not_needed("only the preferred node's own file has `preferred`"),
+            _ => Outcome::not_needed("`preferred` is set only in the file of the preferred node itself"),
         }
     }
 }

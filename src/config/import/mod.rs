@@ -56,7 +56,8 @@ impl Import {
                 .find(|(server, _)| *server == converter.server && *server != ServerKind::Other);
             if let Some((_, earlier)) = earlier {
                 return Err(format!(
-                    "{earlier} and {} are for the same kind of server: import the files of each host by themselves",
+                    "cannot import these files together, because {earlier} and {} are for the same kind of \
+                     server: import the files of each host separately",
                     path.display()
                 )
                 .into());
@@ -66,7 +67,12 @@ impl Import {
             import.add_addresses(&converter);
         }
         if import.lines.is_empty() {
-            return Err("the files have no settings: name the ones that RocketMQ is started with, after its option -c".to_owned().into());
+            return Err(
+                "the files have no settings: name the files that RocketMQ gets with its option -c when it \
+                 starts"
+                    .to_owned()
+                    .into(),
+            );
         }
         import.add("id", "1", "This is the first node of its broker group");
         import.add("dir", "/var/lib/raftmq", "RocketMQ's files name no directory that can be used");
@@ -105,7 +111,10 @@ impl Import {
                 Outcome::Converted { setting, value, .. }
                     if self.value(setting.key).is_some_and(|earlier| earlier != value) =>
                 {
-                    Outcome::Unsupported(format!("an earlier file gives `{}` another value", setting.key))
+                    Outcome::Unsupported(format!(
+                        "an earlier file sets `{}` to a different value",
+                        setting.key
+                    ))
                 }
                 outcome => outcome,
             };
