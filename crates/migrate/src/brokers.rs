@@ -70,7 +70,7 @@ impl Cluster {
         let header = CreateTopicHeader::from(topic);
         let told =
             self.tell(broker, Command::request(request::UPDATE_AND_CREATE_TOPIC, header.to_ext())).await;
-        told.map(drop).with_context(|| format!("change the topic {}", topic.topic_name))
+        told.map(drop).with_context(|| format!("cannot change the topic {}", topic.topic_name))
     }
 
     /// Returns the consumer groups of applications.
@@ -95,7 +95,7 @@ impl Cluster {
         self.tell(broker, request)
             .await
             .map(drop)
-            .with_context(|| format!("create the consumer group {}", group.group_name))
+            .with_context(|| format!("cannot create the consumer group {}", group.group_name))
     }
 
     /// Returns the groups of applications that subscribe to a topic or have offsets in it.

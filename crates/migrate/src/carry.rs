@@ -57,8 +57,8 @@ impl Migration<'_> {
             let limit = self.cluster.profile(broker).await?.timer_seconds_max();
             ensure!(
                 seconds <= limit,
-                "a message is due in {seconds} s, and {broker} takes timers of up to {limit} s: raise its \
-                 timerMaxDelaySec, or wait"
+                "cannot carry a message over, because it is due in {seconds} s, and {broker} only \
+                     takes timers of up to {limit} s: raise its timerMaxDelaySec, or wait"
             );
         }
         Ok(())
@@ -135,7 +135,8 @@ impl Migration<'_> {
         refusals: &mut Refusals,
     ) -> anyhow::Result<()> {
         let new =
-            self.record.to.first().cloned().context("the record of the migration names no new broker")?;
+            self.record.to.first().cloned().context("cannot carry messages over, because the record of the migration does not name a new \
+                 broker")?;
         let is_delayed = batch.iter().any(|message| message.due_ms.is_some());
         let waits_on_raftmq = is_delayed && self.cluster.profile(&queue.broker_name).await?.is_raftmq();
         for near in batch.chunk_by(|one, next| one.offset / PULL_MESSAGES == next.offset / PULL_MESSAGES) {
@@ -181,7 +182,7 @@ impl Migration<'_> {
             return Ok(config.write_queue_nums.min(config.read_queue_nums).max(1));
         }
         let is_of_group = matches!(self.kind_of(topic), TopicKind::Retries | TopicKind::DeadLetters);
-        ensure!(is_of_group, "{new} has no such topic; create it there");
+        ensure!(is_of_group, "{new} has no such topic; create the topic on that broker");
         let config = TopicConfig {
             topic_name: topic.to_owned(),
             read_queue_nums: 1,

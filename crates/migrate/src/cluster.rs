@@ -38,7 +38,8 @@ pub(crate) fn command<const N: usize>(code: i32, fields: [(&str, &str); N]) -> C
 /// Returns `answer` if it reports success. `server` is its sender.
 pub(crate) fn successful(server: &str, answer: Command) -> anyhow::Result<Command> {
     let hint = if answer.code == response::NO_PERMISSION {
-        "; RAFTMQ_CLIENT_TOKEN has to name a super user of both sides"
+        "; set RAFTMQ_CLIENT_TOKEN to the login of a user who is a super user on both the old and \
+             the new brokers"
     } else {
         ""
     };
@@ -86,7 +87,7 @@ impl Cluster {
                 Err(error) => failure = error,
             }
         }
-        Err(failure.context("ask a name server for the brokers"))
+        Err(failure.context("cannot ask a name server for the brokers"))
     }
 
     /// Returns the name and the cluster of each registered broker.

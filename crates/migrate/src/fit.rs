@@ -38,7 +38,7 @@ fn check_attributes(
     for (name, value) in attributes.iter().filter(|(name, value)| !new.takes_attribute(name, value)) {
         let text = format!("{owner} loses {name}={value}, which {} does not support", new.name);
         if new.is_raftmq() {
-            findings.differ(name, text + "; stop using it");
+            findings.differ(name, text + "; stop using that attribute");
         } else {
             findings.note(text);
         }
@@ -53,7 +53,7 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     };
     let is_lower = |name| old.number(name).zip(new.number(name)).is_some_and(|(old, new)| new < old);
     let mut differ = |name: &str, effect: &str| {
-        let remedy = if new.settings.contains_key(name) { "make them equal" } else { "stop using it" };
+        let remedy = if new.settings.contains_key(name) { "make the two values equal" } else { "stop using that feature" };
         // Every group of RaftMQ has all features on, so its settings do not show which are in use.
         if old.is_raftmq() && !new.is_raftmq() && name != "aclEnable" {
             findings.note(format!("{}, so {effect}", both(name)));
@@ -65,11 +65,11 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
         differ("maxMessageSize", "larger messages will be refused");
     }
     if new.timer_seconds_max() < old.timer_seconds_max() {
-        differ("timerMaxDelaySec", &format!("timers above {} s will not work", new.timer_seconds_max()));
+        differ("timerMaxDelaySec", &format!("timers longer than {} s will not work", new.timer_seconds_max()));
     }
     if old.level_delays_ms().is_some_and(|old| new.level_delays_ms().is_none_or(|new| !new.starts_with(&old)))
     {
-        differ("messageDelayLevel", "delayed messages and retries will come at other times");
+        differ("messageDelayLevel", "delayed messages and retries will be delivered after different delays");
     }
     let needs_login = |side: &Profile| side.is_on("aclEnable") || side.is_on("authenticationEnabled");
     if needs_login(new) && !needs_login(old) {
@@ -81,7 +81,7 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     }
     const LIMITS: &str = "rocketmqLimits";
     if new.is_on(LIMITS) && old.is_raftmq() && !old.is_on(LIMITS) {
-        differ(LIMITS, "calls beyond RocketMQ's limits will be refused");
+        differ(LIMITS, "calls that exceed RocketMQ's limits will be refused");
     }
     for (name, value, effect) in RELIED_ON {
         let [before, after] = [old, new].map(|side| side.settings.get(name).map(|actual| actual == value));
@@ -99,7 +99,7 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     if new.is_on("enableLmq") && old.blind_spots().iter().any(|(name, _)| *name == "enableLmq") {
         let text = format!(
             "the light queues of {} begin again on {}, without their messages and offsets; let their \
-             consumers read both brokers",
+                 consumers read from both brokers",
             old.name, new.name
         );
         findings.differ("enableLmq", text);
@@ -108,7 +108,7 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
         findings.note(format!("`finish` cannot count the transactions that {} keeps in RocksDB", old.name));
     }
     for (name, text) in old.blind_spots() {
-        findings.note(format!("`finish` will need --waive {name}, as {text}"));
+        findings.note(format!("`finish` will need --waive {name}, because {text}"));
     }
 }
 
@@ -118,8 +118,8 @@ impl Migration<'_> {
         // The earlier ledger proves nothing, as the new broker may have been emptied since.
         let carried = self.finished.as_ref().filter(|earlier| earlier.carried_since_ms.is_some());
         if carried.is_some_and(|earlier| !earlier.from.is_disjoint(&self.record.from)) {
-            let text = "a finished migration has carried messages over, which another --carry would copy \
-                        again; stop the old brokers";
+            let text = "a finished migration has carried messages over, and another --carry would copy these \
+                 messages again; stop the old brokers";
             findings.differ("carried", text);
         }
         let topics = self.topics_to_switch();
@@ -151,7 +151,8 @@ impl Migration<'_> {
             {
                 findings.differ(
                     "pop",
-                    format!("{broker} cannot serve the consumer groups that pop; let them pull"),
+                    format!("{broker} cannot serve the consumer groups that pop; switch these consumer \
+                         groups to pull mode"),
                 );
             }
         }
@@ -163,13 +164,13 @@ impl Migration<'_> {
             let answer = self.cluster.call(addr, command(request::GET_BROKER_CLUSTER_INFO, [])).await?;
             let info: ClusterInfo = body_of(addr, answer)?;
             for broker in self.record.to.iter().filter(|name| !info.broker_addr_table.contains_key(*name)) {
-                findings.refuse(format!("{broker} is not registered at {addr}; give it all name servers"));
+                findings.refuse(format!("{broker} is not registered at {addr}; configure that broker with all name servers"));
             }
         }
         for broker in &self.record.from {
             let own = self.cluster.settings(broker).await?.remove("namesrvAddr").unwrap_or_default();
             if own.split_terminator(';').count() > self.cluster.name_servers.len() {
-                findings.note(format!("{broker} has the name servers {own}, and --from needs all of them"));
+                findings.note(format!("{broker} has the name servers {own}; list all of these name servers in --from"));
             }
         }
         Ok(())
@@ -193,19 +194,22 @@ impl Migration<'_> {
             ];
             for (setting, _) in losses.into_iter().filter(|(_, is_lost)| *is_lost) {
                 findings
-                    .differ(setting, format!("{name} has {setting} on {old}, but not on {new}; turn it on"));
+                    .differ(setting, format!("the consumer group {name} has {setting} on {old}, but not on {new}; turn it on \
+                         for the new broker too"));
             }
             if let Some(parent) = before.attributes.get(BIND_TOPIC)
                 && after.attributes.get(BIND_TOPIC) != Some(parent)
             {
-                let text = format!("{name} is bound to {parent} on {old}, but not on {new}; bind it");
+                let text = format!("the consumer group {name} is bound to {parent} on {old}, but not on {new}; bind it \
+                     on the new broker too");
                 findings.differ(BIND_TOPIC, text);
             }
             if before.retry_max_times != after.retry_max_times
                 || before.group_retry_policy != after.group_retry_policy
             {
                 findings
-                    .note(format!("{name} keeps its settings for retries on {new}, which are not {old}'s"));
+                    .note(format!("{name} keeps its settings for retries on {new}, although they differ from its \
+                         settings on {old}"));
             }
         }
         Ok(())
@@ -245,7 +249,8 @@ impl Migration<'_> {
             let names = listed(topics.iter().filter(|name| table.get(*name).is_some_and(|bits| *bits != 0)));
             if !names.is_empty() {
                 let text = format!(
-                    "{old} forbids {group} to read {names}, and this ban is not copied; lift the ban"
+                    "{old} forbids {group} to read {names}, and this ban is not copied to the new \
+                         broker; remove the ban"
                 );
                 findings.differ("forbiddenTable", text);
             }
@@ -274,12 +279,14 @@ impl Migration<'_> {
             readers.extend(groups);
             if is_parent(&wanted) {
                 let text = format!(
-                    "the lite topics of {name} begin again on {broker}, without their messages, offsets and \
-                     subscriptions; pause the producers until the consumers have caught up"
+                    "the lite topics of {name} begin again on {broker}, without their messages, \
+                         offsets and subscriptions; pause the producers until the consumers have caught \
+                         up"
                 );
                 findings.differ("lite-topics", text);
                 if present.is_some_and(|present| !is_parent(present)) {
-                    let text = format!("{name} has no lite topics on {broker}; give it message.type=LITE");
+                    let text = format!("{name} has no lite topics on {broker}; set message.type=LITE for the topic on \
+                         that broker");
                     findings.differ("message.type", text);
                 }
             }
@@ -288,14 +295,15 @@ impl Migration<'_> {
                 if has_priorities(&wanted) && (!has_priorities(present) || present.write_queue_nums < needed)
                 {
                     let text = format!(
-                        "{name} loses priorities on {broker}; give it message.type=PRIORITY and {needed} \
-                         queues"
+                        "{name} loses priorities on {broker}; give the topic message.type=PRIORITY \
+                             and {needed} queues on that broker"
                     );
                     findings.differ("message.type", text);
                 }
                 if present.write_queue_nums > queues {
                     findings.refuse(format!(
-                        "{name} has more write queues than read queues on {broker}; make them equal"
+                        "{name} has more write queues than read queues on {broker}; make the two \
+                             numbers equal"
                     ));
                 }
                 continue;
@@ -306,8 +314,8 @@ impl Migration<'_> {
                     .refuse(format!("{broker} refuses {name}: {error}; name the other topics with --topic"));
             } else if new.is_raftmq() && queues > QUEUES_MAX {
                 findings.refuse(format!(
-                    "{name} needs {queues} queues, and {broker} allows {QUEUES_MAX}; create it there with \
-                     fewer queues and the permission 4"
+                    "{name} needs {queues} queues, and {broker} allows {QUEUES_MAX}; create the \
+                         topic on that broker with fewer queues and the permission 4 (read-only)"
                 ));
             }
             check_attributes(new, &format!("the topic {name}"), &wanted.attributes, findings);
@@ -316,8 +324,8 @@ impl Migration<'_> {
         for (name, group) in groups.iter().filter(|(name, _)| !self.record.ignored_groups.contains(*name)) {
             if let Some(reason) = new.group_refusal(group) {
                 findings.refuse(format!(
-                    "{broker} refuses the consumer group {name}: {reason}; change it, or leave it out with \
-                     --ignore-group"
+                    "{broker} refuses the consumer group {name}: {reason}; change the consumer \
+                         group, or leave it out with --ignore-group"
                 ));
             }
             check_attributes(new, &format!("the consumer group {name}"), &group.attributes, findings);
@@ -330,7 +338,8 @@ impl Migration<'_> {
         ];
         for (setting, needed) in needs {
             if let Some(limit) = new.number(setting).filter(|limit| *limit < needed as i64) {
-                findings.refuse(format!("{setting} is {limit} on {broker}; raise it to at least {needed}"));
+                findings.refuse(format!("{setting} is {limit} on {broker}, which is too low for the migration; raise it to \
+                     at least {needed}"));
             }
         }
         Ok(())

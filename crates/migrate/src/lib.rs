@@ -68,7 +68,8 @@ impl Migration<'_> {
     pub async fn plan(&mut self) -> anyhow::Result<()> {
         if self.record.is_undone && !self.record.is_finished {
             bail!(
-                "this migration is undone: complete that with `raftmq migrate undo` and `finish` before you start another"
+                "cannot start a migration, because this migration is undone but not finished: run \
+                     `raftmq migrate undo` and `raftmq migrate finish` first"
             );
         }
         self.choose_brokers().await?;
@@ -127,7 +128,7 @@ impl Migration<'_> {
         } else {
             (&self.record.from, &self.record.to)
         };
-        let copies = if self.ledger.carried.is_empty() { "" } else { " Carried messages arrive twice." };
+        let copies = if self.ledger.carried.is_empty() { "" } else { " Messages that were carried over arrive twice." };
         Ok(format!(
             "Producers return to {}, and consumers read what {} has stored.{copies}",
             listed(old),
@@ -162,7 +163,7 @@ impl Migration<'_> {
         let carries = self.options.carries;
         ensure!(
             !(carries && self.record.is_undone),
-            "a migration that is undone carries no messages over: leave out --carry"
+            "cannot carry messages over, because the migration is undone: leave out --carry"
         );
         let mut account = match self.check_finish(is_forced).await {
             // Orderly consumers have to be released even if an old broker is lost.
@@ -190,7 +191,8 @@ impl Migration<'_> {
         self.close(is_forced).await?;
         let Some(due_ms) = account.first_duplicate_ms else { return Ok(()) };
         self.say(format!(
-            "stop {} for good within {} s: each carried message that becomes due there arrives twice",
+            "stop {} for good within {} s: each carried message arrives twice if it becomes due \
+                 while its old broker still runs",
             listed(&self.record.from),
             self.seconds_until(due_ms)
         ))

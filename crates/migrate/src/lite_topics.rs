@@ -57,8 +57,8 @@ impl Migration<'_> {
             let backlog = self.lite_backlog(broker, &group, parent).await?;
             if backlog > 0 {
                 findings.wait(format!(
-                    "{group} has a backlog of {backlog} in lite topics of {parent} on {broker}; if it is out \
-                     of use, add --ignore-group {group}"
+                    "{group} has a backlog of {backlog} in lite topics of {parent} on {broker}; if \
+                         this consumer group is no longer used, add --ignore-group {group}"
                 ));
             }
             sum += backlog;

@@ -114,8 +114,9 @@ impl<'a> Migration<'a> {
             let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, self.group_id(broker)).await else { continue };
             anyhow::ensure!(
                 found.as_ref() == Some(id) || self.options.waived.contains("group-id"),
-                "{} was written for another broker group with the name {broker}: connect to the cluster of \
-                 that broker group, or add --waive group-id after a restore",
+                "{} was written for another broker group with the name {broker}: connect to the \
+                     cluster of that broker group. If the broker group was restored from a backup, add \
+                     --waive group-id instead",
                 self.options.record.display()
             );
         }
@@ -167,7 +168,8 @@ impl<'a> Migration<'a> {
         ensure!(self.finished.is_none(), "{path} has no running migration: the last one is finished");
         ensure!(
             !self.record.from.is_empty(),
-            "{path} has no running migration: --record names the file that `raftmq migrate start` has written"
+            "{path} has no running migration: set --record to the file that `raftmq migrate start` \
+                 has written"
         );
         Ok(())
     }

@@ -69,7 +69,8 @@ impl Migration<'_> {
         while !contested.is_empty() {
             self.report(
                 &mut reported_at,
-                "waiting for orderly consumers to unlock the queues on the brokers that they move to",
+                "waiting for orderly consumers to unlock the queues on the brokers that the \
+                     consumers are moving to",
                 &contested,
             )?;
             for (name, groups) in contested.clone() {

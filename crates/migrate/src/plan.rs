@@ -42,12 +42,12 @@ impl Migration<'_> {
         let clusters: BTreeSet<_> = others.clone().map(|(_, cluster)| cluster).collect();
         ensure!(
             !clusters.is_empty(),
-            "{new} is the only broker at the name servers: start the new broker group with their addresses \
-             in --namesrv"
+            "there is nothing to migrate, because {new} is the only broker at the name servers: \
+                 start the new broker group with the addresses of these name servers in --namesrv"
         );
         ensure!(
             !old.is_empty() || clusters.len() == 1,
-            "the name servers have the clusters {}: choose the old brokers with --brokers",
+            "the name servers list several clusters ({}): choose the old brokers with --brokers",
             listed(clusters)
         );
         self.record.from =
@@ -66,10 +66,12 @@ impl Migration<'_> {
         match &groups[..] {
             [group] => Ok(group.clone()),
             [] => bail!(
-                "no RaftMQ broker group to move to is registered: start one with these name servers in \
-                 --namesrv and a --broker-name that no old broker has, or name a broker with --to"
+                "cannot find a RaftMQ broker group to move to: start one with these name servers in \
+                     --namesrv and a --broker-name that no old broker has. Or name the new broker with \
+                     --to"
             ),
-            _ => bail!("{} are RaftMQ broker groups: choose the new one with --to", listed(&groups)),
+            _ => bail!("cannot tell which broker group to move to, because {} are RaftMQ broker groups: choose \
+                 the new one with --to", listed(&groups)),
         }
     }
 
@@ -77,7 +79,7 @@ impl Migration<'_> {
     pub(crate) async fn add_topics(&mut self) -> anyhow::Result<()> {
         let mut topics = self.application_topics();
         if let Some(unknown) = self.options.topics.difference(&topics).next() {
-            bail!("{unknown} is not an application's topic on {}", listed(&self.record.from));
+            bail!("cannot migrate {unknown}, because it is not an application's topic on {}", listed(&self.record.from));
         }
         topics.retain(|name| {
             !self.record.topics.contains_key(name)

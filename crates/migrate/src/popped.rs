@@ -50,7 +50,7 @@ pub(crate) struct PopRecords {
 impl PopRecords {
     /// Adds a record, which may come twice and in any order.
     pub(crate) fn add(&mut self, record: &RecordView<'_>) -> anyhow::Result<()> {
-        let pop: Pop = serde_json::from_slice(record.body()).context("read the record of a pop")?;
+        let pop: Pop = serde_json::from_slice(record.body()).context("cannot read the record of a pop")?;
         match record.property(names::TAGS).unwrap_or_default() {
             "ck" => {
                 let offsets: PoppedOffsets = serde_json::from_slice(record.body())?;

@@ -144,7 +144,7 @@ impl Migration<'_> {
                 let request =
                     command(request::SET_MESSAGE_REQUEST_MODE, []).with_body(fastjson::to_vec(&mode)?);
                 let told = self.cluster.tell(&new.name, request).await;
-                told.with_context(|| format!("copy the request mode of {group} in {}", mode.topic))?;
+                told.with_context(|| format!("cannot copy the request mode of {group} in {}", mode.topic))?;
             }
         }
         Ok(())

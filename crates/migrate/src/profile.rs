@@ -18,18 +18,20 @@ const KNOWN_VERSIONS: RangeInclusive<(u32, u32)> = (4, 9)..=(5, 5);
 pub(crate) const QUEUES_MAX: i32 = 1024;
 
 pub(crate) const TIMERS_IN_ROCKSDB: &str = "timerRocksDBEnable";
-const POPS_IN_ROCKSDB: &str = "keeps popped messages in RocksDB, where no request counts them; let \
-    consumers run for their longest invisible time and retry delay after the backlog has reached 0";
+const POPS_IN_ROCKSDB: &str = "keeps popped messages in RocksDB, where they cannot be counted; after the backlog has reached 0, \
+     keep the consumers running for their longest invisible time and retry delay";
 /// The settings with which RocketMQ keeps messages outside its queues, each with its effect and the remedy.
 const HIDING_SETTINGS: [(&str, &str); 5] = [
     ("popConsumerKVServiceEnable", POPS_IN_ROCKSDB),
     ("popConsumerKVServiceInit", POPS_IN_ROCKSDB),
     (
         TIMERS_IN_ROCKSDB,
-        "does not report whether its due timers are delivered; check that they arrive on time",
+        "does not report whether its due timers are delivered; check that delayed messages arrive on \
+             time",
     ),
-    ("enableLmq", "may have light queues, which no request lists; check that their consumers are done"),
-    ("messageStorePlugIn", "may keep messages in a plug-in; check that nobody needs them"),
+    ("enableLmq", "may have light queues, which cannot be listed; check that the consumers of light queues have \
+         read everything"),
+    ("messageStorePlugIn", "may keep messages in a plug-in; check that nobody needs these messages"),
 ];
 
 pub(crate) struct Profile {
@@ -88,13 +90,13 @@ impl Profile {
 
     pub(crate) fn counter(&self, key: &str) -> anyhow::Result<u64> {
         let count = self.counters.get(key).and_then(|text| text.parse().ok());
-        count.with_context(|| format!("{} reports no valid {key}", self.name))
+        count.with_context(|| format!("{} does not report a valid value for {key}", self.name))
     }
 
     /// Returns a sentence for operators if the broker reports that it has no space for messages.
     pub(crate) fn full_disk(&self) -> Option<String> {
         let reason = self.counters.get(DISK_FULL_KEY)?;
-        Some(format!("{} refuses sends: {reason}; free disk space there", self.name))
+        Some(format!("{} refuses sends: {reason}; free disk space on that broker", self.name))
     }
 
     /// Returns the longest delay of a timer, which is 0 on a broker without timers.
@@ -141,10 +143,10 @@ impl Profile {
         } else if group.group_name.len() > CONSUMER_GROUP_LEN_MAX {
             Some(format!("its name has more than {CONSUMER_GROUP_LEN_MAX} characters"))
         } else if !(0..=QUEUES_MAX).contains(&group.retry_queue_nums) {
-            Some(format!("its retryQueueNums is not within 0 to {QUEUES_MAX}"))
+            Some(format!("its retryQueueNums is not between 0 and {QUEUES_MAX}"))
         } else {
             (group.broker_id.min(group.which_broker_when_consume_slowly) < 0)
-                .then(|| "it names a broker id below 0".to_owned())
+                .then(|| "its settings contain a negative broker id".to_owned())
         }
     }
 
@@ -160,7 +162,7 @@ impl Profile {
                 spots.push(("enableLmq", text));
             }
             if self.has_archive() && may_have(ARCHIVE_OBJECTS_KEY) {
-                let remedy = "keep it running, unless nobody will read them again";
+                let remedy = "keep that broker running, unless nobody will read these messages again";
                 let text = format!("{broker} has archived messages, which are not moved; {remedy}");
                 spots.push(("archive", text));
             }
@@ -169,7 +171,7 @@ impl Profile {
         let mut settings: Vec<_> = HIDING_SETTINGS.into_iter().filter(|(name, _)| self.is_on(name)).collect();
         settings.dedup_by_key(|(_, effect)| *effect);
         if self.settings.is_empty() {
-            settings.push(("settings", "does not report its settings; check it with its own tools"));
+            settings.push(("settings", "does not report its settings; check that broker with its own tools"));
         }
         let broker = &self.name;
         let mut spots: Vec<_> =
@@ -178,8 +180,8 @@ impl Profile {
         let mut numbers = version.trim_start_matches('V').split('_').map_while(|part| part.parse().ok());
         if !numbers.next().zip(numbers.next()).is_some_and(|version| KNOWN_VERSIONS.contains(&version)) {
             let text = format!(
-                "{broker} has the version {version}, which may keep messages elsewhere than 4.9 to 5.5; \
-                 check it with its own tools"
+                "{broker} has the version {version}, which may keep messages in other places than \
+                     the versions 4.9 to 5.5 do; check that broker with its own tools"
             );
             spots.push(("version", text));
         }

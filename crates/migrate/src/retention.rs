@@ -54,7 +54,7 @@ pub(crate) fn compare_retention(old: Side<'_>, new: Side<'_>, findings: &mut Fin
     }
     let (broker, topic) = new;
     let remedy = match own_ms(new) {
-        _ if !broker.is_raftmq() => "raise fileReservedTime there",
+        _ if !broker.is_raftmq() => "raise fileReservedTime on that broker",
         Some(own) if own >= before => "start its nodes with --archive",
         _ => "change the topic's retention.ms or reserve.time",
     };

@@ -96,7 +96,7 @@ impl Migration<'_> {
             if idle.is_empty() {
                 account.findings.note(text);
             } else {
-                account.findings.unknown(topic, format!("{text}; check that they are not for {idle}"));
+                account.findings.unknown(topic, format!("{text}; check that these messages are not for {idle}"));
             }
         }
         Ok(account)
@@ -127,7 +127,8 @@ impl Migration<'_> {
         }
         for (name, groups) in self.held_readers() {
             findings.wait(format!(
-                "orderly consumers of {} are held back in {name}; `{command}` releases them",
+                "orderly consumers of {} are held back in {name}; run `{command}` to release these \
+                     consumers",
                 listed(&groups)
             ));
         }
@@ -172,7 +173,8 @@ impl Migration<'_> {
         }
         const UNDISPATCHED: &str = "dispatchBehindBytes";
         if !old.is_raftmq() && !old.counter(UNDISPATCHED).is_ok_and(|bytes| bytes == 0) {
-            let text = format!("{broker} has messages that are in no queue yet; if that lasts, read its log");
+            let text = format!("{broker} has messages that are not in a queue yet; if this does not change, read the \
+                 log of that broker");
             findings.unknown(UNDISPATCHED, text);
         }
         self.topics.insert(broker.to_owned(), self.cluster.topics(broker).await?);
@@ -313,13 +315,13 @@ impl Migration<'_> {
             } else if *last >= readable {
                 findings.wait(format!(
                     "{text}, and cannot read queue {last}; give the topic {} read queues and the \
-                     permission 4 there, or add --ignore-group {group}",
+                         permission 4 (read-only) on that broker, or add --ignore-group {group}",
                     last + 1
                 ));
             } else if is_busy {
                 findings.wait_for_delayed(text);
             } else {
-                findings.wait(format!("{text}; if it is out of use, add --ignore-group {group}"));
+                findings.wait(format!("{text}; if this consumer group is no longer used, add --ignore-group {group}"));
             }
             sum += backlog;
         }
@@ -364,7 +366,7 @@ impl Migration<'_> {
                 let is_listed = self.lists_messages() && validate_topic(name).is_ok();
                 let left = if is_listed {
                     let left = self.list_dead_letters(broker, name, ends, account).await;
-                    left.with_context(|| format!("read its {stored} dead letters"))?
+                    left.with_context(|| format!("cannot read its {stored} dead letters"))?
                 } else {
                     stored
                 };
@@ -377,7 +379,8 @@ impl Migration<'_> {
             }
             TopicKind::DiscardedTransactions => findings.unknown(
                 name,
-                format!("{has} transactions that were given up; send the committed ones again"),
+                format!("{has} transactions that were given up; if your application has committed any of \
+                     them, send their messages again"),
             ),
             TopicKind::Retries if group_of_retry_topic(name).is_some_and(is_ignored) => {
                 findings.note(format!("{has} retries, which are ignored"));
@@ -394,7 +397,7 @@ impl Migration<'_> {
                 );
                 account.unread.push((name.to_owned(), text));
             }
-            _ => findings.note(format!("{has} messages, which stay there")),
+            _ => findings.note(format!("{has} messages, which stay on that broker")),
         }
         account.left_behind.insert(name.to_owned());
         Ok(())
@@ -409,7 +412,7 @@ impl Migration<'_> {
         account: &mut Account,
     ) -> anyhow::Result<u64> {
         let is_readable = self.topic_on(broker, name).is_some_and(|config| config.perm & READ != 0);
-        ensure!(is_readable, "it needs the permission 6 on {broker}");
+        ensure!(is_readable, "the topic needs the permission 6 (read and write) on {broker}");
         let mut count = 0;
         for (id, ends) in ends {
             let queue = queue(broker, name, *id);
@@ -417,7 +420,7 @@ impl Migration<'_> {
             let list = |record: &RecordView<'_>| {
                 ensure!(
                     letters.len() < LISTED_MESSAGES_MAX,
-                    "it has more than {LISTED_MESSAGES_MAX} messages"
+                    "a queue has more than {LISTED_MESSAGES_MAX} messages"
                 );
                 let offset = record.queue_offset();
                 let fingerprint = Fingerprint::of(broker, record).numbered(offset.cast_unsigned());
@@ -456,8 +459,8 @@ impl Migration<'_> {
         }
         if let Some(due_ms) = account.first_duplicate_ms.filter(|_| copied > 0) {
             findings.note(format!(
-                "{copied} delayed messages of {broker} are carried over; each arrives twice if {broker} \
-                 runs when it is due, the next in {} s",
+                "{copied} delayed messages of {broker} are carried over; each arrives twice if \
+                     {broker} still runs when the message is due. The next message is due in {} s",
                 self.seconds_until(due_ms)
             ));
         }
@@ -467,25 +470,26 @@ impl Migration<'_> {
         }
         let not_due = format!("{broker} has delayed messages or retries that are not due");
         if self.record.is_undone && delayed > 0 {
-            findings.unknown("delayed", not_due + "; check that they are for its own topics");
+            findings.unknown("delayed", not_due + "; check that these messages are for that broker's own topics");
         } else if pending.is_of_raftmq && !self.lists_messages() && delayed > 0 {
             findings.wait_for_delayed(
                 not_due + "; `raftmq delay list` shows them, and `finish --carry` copies them",
             );
         } else if pending.is_of_raftmq && pending.unlisted > 0 {
             findings.wait(format!(
-                "{broker} has {} delayed messages that cannot be carried over, as they are unreadable or too large, or \
-                 as it runs RaftMQ 0.3.0 or earlier; `raftmq delay list` shows them",
+                "{broker} has {} delayed messages that cannot be carried over. Either they are \
+                     unreadable or too large, or the broker runs RaftMQ 0.3.0 or earlier; `raftmq delay \
+                     list` shows these messages",
                 pending.unlisted
             ));
         } else if self.lists_messages() && pending.unlisted > 0 {
             findings.wait(format!(
-                "{broker} has {} delayed messages that cannot be carried over, as they are unreadable or \
-                 too large, or have a level above 18",
+                "{broker} has {} delayed messages that cannot be carried over, because they are \
+                     unreadable or too large, or have a delay level above 18",
                 pending.unlisted
             ));
         } else if delayed > 0 {
-            let last = last_due_ms.map(|ms| format!(", one for {} s", self.seconds_until(ms)));
+            let last = last_due_ms.map(|ms| format!(", and the last one is due in {} s", self.seconds_until(ms)));
             let last = last.unwrap_or_default();
             findings.wait_for_delayed(format!("{not_due}{last}; `finish --carry` copies them"));
         }

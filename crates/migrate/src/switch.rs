@@ -30,7 +30,7 @@ impl Migration<'_> {
         }
         let mut outcome = Ok(());
         for name in topics {
-            outcome = self.switch_topic(name).await.with_context(|| format!("switch the topic {name}"));
+            outcome = self.switch_topic(name).await.with_context(|| format!("cannot switch the topic {name}"));
             if outcome.is_err() {
                 break;
             }
@@ -129,7 +129,8 @@ impl Migration<'_> {
                 };
                 ensure!(
                     Instant::now() < deadline,
-                    "{broker} does not register at {addr}: give it all name servers"
+                    "{broker} does not register at {addr}: configure that broker with all name \
+                         servers"
                 );
                 sleep(REGISTRATION_POLL_INTERVAL).await;
             }
@@ -165,7 +166,8 @@ impl Migration<'_> {
             if let Err(error) = successful(&addr, answer) {
                 self.record.ordering_name_servers.remove(&addr);
                 self.say(format!(
-                    "a producer that asks for a route during its switch may break the order: {error}"
+                    "if a producer asks for the route of a topic while that topic is being switched, \
+                         its messages may get out of order: {error}"
                 ))?;
             }
         }

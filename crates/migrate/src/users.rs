@@ -74,14 +74,14 @@ impl Migration<'_> {
                     self.cluster
                         .tell(broker, request)
                         .await
-                        .with_context(|| format!("copy the user {name}"))?;
+                        .with_context(|| format!("cannot copy the user {name}"))?;
                 }
             }
             if !trusted_addresses.is_empty() {
                 let addresses = Vec::from_iter(trusted_addresses).join(",");
                 let request =
                     command(request::UPDATE_GLOBAL_WHITE_ADDRS_CONFIG, [("globalWhiteAddrs", &addresses)]);
-                self.cluster.tell(broker, request).await.context("copy the trusted addresses")?;
+                self.cluster.tell(broker, request).await.context("cannot copy the trusted addresses")?;
             }
         }
         Ok(())
@@ -101,7 +101,8 @@ impl Migration<'_> {
             };
             listed.with_context(|| {
                 format!(
-                    "compare the users of {old} and {new}; turn on access control there, or add --skip-users"
+                    "cannot compare the users of {old} and {new}; turn on access control on the new \
+                         broker, or add --skip-users"
                 )
             })?;
         }
@@ -165,7 +166,7 @@ impl Migration<'_> {
         let answer = self.cluster.tell(broker, command(request::AUTH_LIST_USER, [])).await?;
         let list = if answer.body.is_empty() { &b"[]"[..] } else { &answer.body };
         let users: Vec<UserInfo> =
-            serde_json::from_slice(list).with_context(|| format!("read the users of {broker}"))?;
+            serde_json::from_slice(list).with_context(|| format!("cannot read the users of {broker}"))?;
         Ok(users.into_iter().map(|user| user.username).collect())
     }
 }

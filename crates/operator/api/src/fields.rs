@@ -90,7 +90,7 @@ impl Spec {
         }
         // The parser's error quotes a value of the wrong type.
         if parameters.get("secret").is_some_and(|secret| !secret.is_string() && !secret.is_null()) {
-            return Err(invalid("secret has to be a string".to_owned()));
+            return Err(invalid("`secret` has to be a string".to_owned()));
         }
         serde_json::from_value(json!({ "operation": self.name, "parameters": parameters }))
             .map_err(|error| invalid(error.to_string().chars().take(500).collect()))

@@ -152,7 +152,7 @@ impl Admin {
             let member = Weak::upgrade(&admin)?.brokers.members.running(broker)?;
             Some(Box::pin(async move {
                 let call = Call::from_command(&command)
-                    .ok_or(Refusal::invalid_parameter("this release knows no such operation"))?;
+                    .ok_or(Refusal::invalid_parameter("this release of RaftMQ does not support the requested operation"))?;
                 let answer = Call::language_of(&command).scope(member.execute(call)).await;
                 Ok(json!(answer).to_string().into_bytes())
             }))
@@ -427,8 +427,8 @@ impl Execution<'_> {
             self.fan_out.execute::<Topic>(self.broker, Call::of(GetTopic { topic: name.to_owned() })).await?;
         if parts.iter().flat_map(|(_, topic)| &topic.configs).any(|config| config.is_light_queue) {
             return Err(ProblemKind::Forbidden.with(
-                "a light queue has messages of any topic, so to list its messages you need the right to \
-                 read all topics",
+                "a light queue can contain messages of any topic, so to list its messages you need \
+                     the right to read all topics",
             ));
         }
         Ok(())
@@ -528,7 +528,7 @@ impl Execution<'_> {
         }
         if resend.containing.is_some() && !resend.all {
             return Err(
-                ProblemKind::Invalid.with("`containing` chooses among all dead letters: set `all` too")
+                ProblemKind::Invalid.with("the filter `containing` works only together with `all`: set `all` too")
             );
         }
         let named = resend

@@ -82,7 +82,8 @@ pub(crate) fn first_offset_after(key: Option<&str>, broker: &str) -> Result<u64,
 
 fn invalid_position(key: &str) -> Problem {
     ProblemKind::Invalid
-        .with(format!("after is {}: pass the value that the previous page returned", quoted(key)))
+        .with(format!("the parameter `after` is {}, which is not valid: pass the value that the previous page \
+             returned", quoted(key)))
 }
 
 #[cfg(test)]

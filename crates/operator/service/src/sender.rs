@@ -97,7 +97,8 @@ impl Sender {
         let first_writable = writable().map(|config| config.broker.clone()).min();
         let Some(broker_name) = first_writable else {
             return Err(
-                ProblemKind::Refused.with("the topic's permission does not allow writing: change it first")
+                ProblemKind::Refused.with("cannot send the message, because the topic's permission does not allow writing: \
+                     change the permission first")
             );
         };
         let has_type = |kind: MessageType| {
@@ -107,10 +108,11 @@ impl Sender {
                 .all(|config| config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == wanted))
         };
         if send.lite_topic.is_some() && !has_type(MessageType::Lite) {
-            return Err(ProblemKind::Refused.with("a lite topic needs a topic with message.type=LITE"));
+            return Err(ProblemKind::Refused.with("cannot send the message, because a lite topic needs a topic with message.type=LITE"));
         }
         if send.priority.is_some() && !has_type(MessageType::Priority) {
-            let detail = "a message with a priority needs a topic with message.type=PRIORITY";
+            let detail = "cannot send the message, because a message with a priority needs a topic with \
+                 message.type=PRIORITY";
             return Err(ProblemKind::Refused.with(detail));
         }
         let producer = Producer::new(self.client(&fan_out.brokers.members.node), PRODUCER_GROUP);

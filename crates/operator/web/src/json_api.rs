@@ -61,7 +61,7 @@ async fn execute(spec: &Spec, host: &dyn Host, request: Request) -> Result<Value
             ))
         })?,
         false => {
-            return Err(ProblemKind::Invalid.with("a body needs the header Content-Type: application/json"));
+            return Err(ProblemKind::Invalid.with("a request with a body needs the header Content-Type: application/json"));
         }
     };
     service.execute(spec.request(parameters, &fields)?).await
@@ -76,7 +76,7 @@ async fn description(State(host): HostState, request: Request) -> Response {
 async fn refuse(State(host): HostState, request: Request, kind: ProblemKind) -> Response {
     let head = request.into_parts().0;
     let detail = format!(
-        "there is no operation {} {}: {API_PREFIX}/openapi.json lists all",
+        "there is no operation {} {}: {API_PREFIX}/openapi.json lists all operations",
         head.method,
         quoted(head.uri.path())
     );

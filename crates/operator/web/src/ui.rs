@@ -110,7 +110,7 @@ async fn render(spec: &Spec, visit: &mut Visit, head: &mut Parts) -> Result<Resp
         }
         (Some("body"), Request::GetMessage(get)) => body_file(visit, get).await,
         (Some("csv"), query) => Language::English.scope(csv_file(visit, query)).await,
-        _ => Err(ProblemKind::Invalid.with("this page has no such format")),
+        _ => Err(ProblemKind::Invalid.with("this page is not available in the requested format")),
     }
 }
 
@@ -131,7 +131,7 @@ async fn body_file(visit: &mut Visit, get: GetMessage) -> Result<Response, Probl
 async fn csv_file(visit: &Visit, query: Request) -> Result<Response, Problem> {
     let answer = query.clone().fetch_pages(&*visit.service, CSV_ROWS_MAX, CSV_PAGES_MAX).await?;
     let table =
-        query.table_of(&answer)?.ok_or_else(|| ProblemKind::Invalid.with("this page is not a list"))?;
+        query.table_of(&answer)?.ok_or_else(|| ProblemKind::Invalid.with("cannot download this page as CSV, because this page is not a list"))?;
     let is_complete = answer["after"].is_null() && answer["warnings"].is_null();
     let name = query.spec().path.rsplit('/').next().unwrap_or_default();
     let disposition =

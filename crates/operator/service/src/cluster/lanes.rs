@@ -13,7 +13,8 @@ use crate::fan_out::FanOut;
 pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> Result<(), Problem> {
     let Some(base) = base_of(new) else { return Ok(()) };
     if new.broker.is_some() {
-        return Err(ProblemKind::Invalid.with("a lane has to exist on all broker groups: leave out --broker"));
+        return Err(ProblemKind::Invalid.with("cannot create a lane on only one broker group, because a lane has to exist on all broker \
+             groups: leave out --broker"));
     }
     let show = |group: &str| fan_out.execute::<Group>(None, Call::of(GetGroup { group: group.to_owned() }));
     show(&base).await.map_err(|problem| match problem.kind {
@@ -42,7 +43,8 @@ pub(super) async fn check_drain(fan_out: &FanOut<'_>, change: &ChangeGroup) -> R
         |id: &String| parts.iter().flat_map(|(_, part)| &part.clients).any(|client| client.id == *id);
     match change.drain.iter().find(|id| !is_connected(id)) {
         Some(id) => Err(ProblemKind::NotFound.with(format!(
-            "{} has no connected consumer {}: `raftmq group show` lists the ids",
+            "{} has no connected consumer {}: `raftmq group show` lists the ids of the connected \
+                 consumers",
             change.group,
             quoted(id)
         ))),

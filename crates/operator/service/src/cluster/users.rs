@@ -52,7 +52,8 @@ impl UserComparison {
             let finding = Finding::new(
                 Severity::Warning,
                 format!(
-                    "{name} has other users than {first}, so a revoked login may still work on one of them.{details}"
+                    "{name} has other users than {first}, so a revoked login may still work on one \
+                         of these two broker groups.{details}"
                 ),
                 tr!("answer-unless-you-want-this-difference"),
             );

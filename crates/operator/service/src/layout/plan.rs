@@ -89,8 +89,8 @@ impl Survey {
     pub(crate) fn plan(&self, intention: &Intention, now_ms: u64) -> Result<Plan, Problem> {
         if let Some(change) = self.layout.running_change() {
             return Err(refused(format!(
-                "another change is running ({}): wait for it with `raftmq cluster layout --wait`, or stop it with \
-                 `raftmq cluster cancel`",
+                "cannot change the layout now, because another change is running ({}): wait for it \
+                     with `raftmq cluster layout --wait`, or stop it with `raftmq cluster cancel`",
                 change.title
             )));
         }
@@ -210,27 +210,29 @@ impl Planner<'_> {
     ) -> Result<(), Problem> {
         if !is_plain_name(broker) || broker.len() > NAME_BYTES_MAX {
             return Err(ProblemKind::Invalid.with(format!(
-                "{} cannot name a broker group: use up to {NAME_BYTES_MAX} letters, digits, -, _ and ., as in broker-b",
+                "{} is not a valid name for a broker group: use up to {NAME_BYTES_MAX} letters, \
+                     digits, -, _ and ., as in broker-b",
                 quoted(broker)
             )));
         }
         if !(1..=REPLICAS_MAX).contains(&replicas) {
-            return Err(ProblemKind::Invalid.with(format!("choose from 1 to {REPLICAS_MAX} replicas")));
+            return Err(ProblemKind::Invalid.with(format!("the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas")));
         }
         if self.balance.groups.contains_key(broker) || self.survey.listed.contains(broker) {
-            return Err(ProblemKind::Exists.with(format!("the name {broker} is in use: choose another one")));
+            return Err(ProblemKind::Exists.with(format!("cannot add the broker group, because the name {broker} is in use: choose another name")));
         }
         if self.layout.groups.contains_key(broker) && self.survey.has_archive() {
             return Err(ProblemKind::Exists.with(format!(
-                "the folder {broker} of the archive belongs to a retired broker group: choose another name"
+                "cannot add the broker group, because the folder {broker} of the archive belongs to \
+                     a retired broker group: choose another name"
             )));
         }
         let slot = match port {
             None => self.layout.free_slot(broker),
             Some(port) => Some(self.layout.free_slot_with_port(broker, port).ok_or_else(|| {
                 refused(format!(
-                    "the port {port} is not free for a broker group: choose the first port of the setting \
-                     group_ports, plus a multiple of {PORT_STRIDE}"
+                    "the port {port} is not free for a broker group: choose a port that equals the \
+                         first port of the setting `group_ports` plus a multiple of {PORT_STRIDE}"
                 ))
             })?),
         };
@@ -258,13 +260,14 @@ impl Planner<'_> {
     fn retire_broker(&mut self, broker: &str) -> Result<(), Problem> {
         if self.balance.groups.remove(broker).is_none() {
             return Err(ProblemKind::NotFound.with(format!(
-                "the layout has no broker group {}: `raftmq cluster layout` lists them",
+                "the layout has no broker group {}: `raftmq cluster layout` lists the broker groups",
                 quoted(broker)
             )));
         }
         if broker == self.layout.home || self.layout.nodes.values().any(|node| node.first_group == broker) {
             return Err(refused(format!(
-                "{broker} keeps the layout and the users of the cluster, so it has to stay: retire another broker group"
+                "cannot retire this broker group, because {broker} keeps the layout and the users of \
+                     the cluster: retire another broker group"
             )));
         }
         Ok(())
@@ -273,7 +276,7 @@ impl Planner<'_> {
     /// Gives each broker group that has a leader at least this many voters.
     fn raise_replicas(&mut self, replicas: u32) -> Result<(), Problem> {
         if replicas > REPLICAS_MAX {
-            return Err(ProblemKind::Invalid.with(format!("choose from 1 to {REPLICAS_MAX} replicas")));
+            return Err(ProblemKind::Invalid.with(format!("the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas")));
         }
         for broker in self.survey.memberships.keys() {
             while self.balance.groups.get(broker).is_some_and(|group| group.nodes.len() < replicas as usize) {

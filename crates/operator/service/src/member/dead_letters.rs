@@ -107,15 +107,16 @@ impl LocalMember {
             |slice: &[u8]| Some(RecordView::parse(slice).ok().filter(is_copy)?.store_timestamp_ms());
         match newest.iter().find_map(|at| copy_time(&store.record_at(*at)?.into_slice())) {
             None if newest.len() == COPIES_MAX => Err(ProblemKind::Failed.with(
-                "too many messages have the same id as this dead letter, so it is unknown whether it \
-                     was resent",
+                "cannot tell whether this dead letter was resent, because too many messages have the \
+                     same id",
             )),
             None => {
                 let query = KeyQuery::since(dead_letter, topic, id, 1);
                 let (copies, is_partial) =
                     find_archived(self.broker().replica(), &query, is_copy).map_err(unreadable)?;
                 if copies.is_empty() && is_partial {
-                    let reason = "it is too old to tell whether it was resent: resend it by its position";
+                    let reason = "this dead letter is too old to tell whether it was resent: to resend it anyway, \
+                         name its position";
                     return Err(ProblemKind::Failed.with(reason));
                 }
                 Ok(copies.first().and_then(|copy| copy_time(copy)))
@@ -204,8 +205,8 @@ impl LocalMember {
         let group = self.existing_group(&resend.group)?;
         let broker = self.broker();
         if self.state().handover.change().is_some() {
-            let reason = "this broker group is being retired, and other broker groups get its dead letters: \
-                resend them when the retirement has finished";
+            let reason = "cannot resend dead letters now, because this broker group is being retired and its dead \
+                 letters are moving to other broker groups: resend them when the retirement has finished";
             return Err(ProblemKind::Refused.with(reason));
         }
         if group.lite().is_none() {
@@ -214,7 +215,8 @@ impl LocalMember {
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.lasting.resend_lock.lock().await;
         if !broker.replica().wait_until_visible().await {
-            return Err(ProblemKind::Unavailable.with("the broker has not indexed its newest messages yet"));
+            return Err(ProblemKind::Unavailable.with("cannot resend dead letters now, because the broker has not indexed its newest messages \
+                 yet"));
         }
         let Copies { entries, report, bytes, .. } =
             self.on_thread(move |member| member.copy_dead_letters(&resend)).await?;
@@ -237,7 +239,7 @@ impl LocalMember {
             self.copy_dead_letter(resend, queue, offset, &mut copies)?;
             if copies.bytes > BATCH_BYTES_MAX {
                 return Err(ProblemKind::Invalid
-                    .with("these dead letters are too large for one action: choose fewer"));
+                    .with("these dead letters are too large to resend at once: choose fewer dead letters"));
             }
         }
         if !resend.all {
@@ -294,7 +296,7 @@ impl LocalMember {
             |error| match error {
                 SendError::Refused(error) => problem_of(error),
                 SendError::Missing(_) => {
-                    ProblemKind::NotFound.with("the consumer group was deleted meanwhile")
+                    ProblemKind::NotFound.with("the consumer group was deleted while its dead letters were being resent")
                 }
             },
         )?;

@@ -49,7 +49,8 @@ impl LocalMember {
         self.broker().replica().group().clear_preferred_leader();
         self.server.transfer_leadership_to(node).await;
         if self.wait_for_other_leader().await != Some(node) {
-            return Err(refused("it has not taken over. Try again when it has copied nearly the whole log"));
+            return Err(refused("it has not taken over the leadership. Try again when that node has copied nearly the \
+                 whole log"));
         }
         Ok(())
     }
@@ -57,14 +58,14 @@ impl LocalMember {
     pub(super) async fn step_down(&self, node: u64) -> Result<(), Problem> {
         let status = self.status();
         if status.node_id != node {
-            return Err(ProblemKind::NotFound.with(format!("node {node} leads no broker")));
+            return Err(ProblemKind::NotFound.with(format!("node {node} is not the leader of any broker group, so there is no leadership to move")));
         }
         let successor = status
             .members
             .iter()
             .filter(|member| member.id != node && may_lead(member))
             .min_by_key(|member| member.lag);
-        let alone = || ProblemKind::Refused.with("no other voter answers: start one first");
+        let alone = || ProblemKind::Refused.with("cannot move the leadership, because no other voter answers: start another voter first");
         self.transfer_leadership(successor.ok_or_else(alone)?.id).await
     }
 

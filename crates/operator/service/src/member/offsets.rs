@@ -26,7 +26,8 @@ fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
         }
         Position::Offset(_) => {
             return Err(
-                ProblemKind::Invalid.with("an offset belongs to one queue: name its broker and its queue")
+                ProblemKind::Invalid.with("cannot reset to an offset without a queue, because an offset belongs to one queue: \
+                     name its broker and its queue")
             );
         }
     })
@@ -108,7 +109,8 @@ impl LocalMember {
         }
         if self.is_broadcasting(&reset.group) {
             return Err(ProblemKind::Refused
-                .with("the consumer group broadcasts, so its consumers keep their offsets themselves"));
+                .with("cannot reset the offsets, because the consumer group broadcasts, so its consumers \
+                     keep their offsets themselves"));
         }
         if is_light_queue
             && reset.queue.is_none_or(|queue| queue == 0)

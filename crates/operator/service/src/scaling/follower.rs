@@ -121,8 +121,9 @@ impl Follower {
         let node = &brokers.members.node;
         match node.layout() {
             Some(layout) => layout.former_nodes.contains_key(&node.node_id).then(|| {
-                "this node was decommissioned: stop it. To let it join again, empty its directory, and \
-                 start it with the setting join_cluster instead of the settings peers, found and group"
+                "this node was decommissioned: stop it. To let it join again, empty its directory, \
+                     remove the settings `peers`, `found` and `group`, and start it with the setting \
+                     `join_cluster`"
                     .to_owned()
             }),
             None => node.joins_cluster.then(|| {
@@ -176,7 +177,8 @@ async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
         && home.answers(other).await
     {
         return Err(ProblemKind::Exists
-            .with(format!("node {id} is running at {}: give this node another id", other.http)));
+            .with(format!("this node cannot join, because another node {id} is running at {}: give this node \
+                 another id", other.http)));
     }
     layout.former_nodes.remove(&id);
     layout.nodes.insert(id, node.record.clone());

@@ -77,7 +77,7 @@ pub(crate) async fn act_everywhere(
         Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
             return Err(problem
                 .kind
-                .with(format!("{problem}. Either all broker groups get the change or none does")));
+                .with(format!("{problem}. Either all broker groups get the change, or no broker group gets it")));
         }
         Err(problem) if has_layout => {
             return Err(problem.kind.with(format!(
@@ -111,7 +111,8 @@ pub(crate) async fn act_everywhere(
     fan_out.combine(&plain, results).map_err(|problem| match late.is_empty() {
         true => problem,
         false => ProblemKind::OutcomeUnknown.with(format!(
-            "{problem}. The cluster repeats the change on {} as soon as a leader answers there",
+            "{problem}. The cluster repeats the change on {} as soon as each of these broker groups \
+                 has a leader that answers",
             late.join(", ")
         )),
     })

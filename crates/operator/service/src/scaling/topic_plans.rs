@@ -40,7 +40,7 @@ impl Home<'_> {
         let known = |name: &String| match brokers.contains(name) {
             true => Ok(name.clone()),
             false => Err(ProblemKind::NotFound.with(format!(
-                "the layout has no broker group {}: `raftmq cluster layout` lists them",
+                "the layout has no broker group {}: `raftmq cluster layout` lists the broker groups",
                 quoted(name)
             ))),
         };
@@ -48,7 +48,7 @@ impl Home<'_> {
             Request::ResizeTopic(ResizeTopic { topic, queues, ignore_order, .. }) => {
                 let max = Limits::default().queues_per_topic;
                 if !(1..=max).contains(queues) {
-                    return Err(ProblemKind::Invalid.with(format!("choose from 1 to {max} queues")));
+                    return Err(ProblemKind::Invalid.with(format!("the number of queues is out of range: choose from 1 to {max} queues")));
                 }
                 let aim = Aim::Resize { topic: topic.clone(), queues: *queues };
                 self.plan_one_topic(survey, topic, reshape(aim, !ignore_order)).await
@@ -99,17 +99,21 @@ impl Home<'_> {
         let shapes = self.shapes(&reshape.brokers, vec![topic.to_owned()]).await?.remove(topic);
         let shapes = shapes.ok_or_else(|| {
             ProblemKind::NotFound.with(format!(
-                "there is no topic {} of an application: `raftmq topic list` lists them",
+                "there is no topic {} among the application topics: `raftmq topic list` lists these \
+                     topics",
                 quoted(topic)
             ))
         })?;
         let is_resize = matches!(reshape.aim, Aim::Resize { .. });
         if shapes.writable_brokers().next().is_none() {
             return Err(ProblemKind::Refused
-                .with(format!("{topic} does not accept sends: change its permission first")));
+                .with(format!("cannot change the queues, because {topic} does not accept sends: change the topic's \
+                     permission first")));
         } else if is_resize && shapes.0.values().any(|shape| shape.topic.has_priorities()) {
             return Err(ProblemKind::Refused.with(format!(
-                "the queues of {topic} are its priorities: use `raftmq topic change --queues`"
+                "this command cannot resize {topic}, because it is a priority topic with one queue \
+                     for each priority. To change the number of queues, use `raftmq topic change \
+                     --queues`"
             )));
         }
         let all = reshape.clone();
