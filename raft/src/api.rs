@@ -108,7 +108,7 @@ pub enum StartError {
     #[error("{0}")]
     ReleaseTooOld(String),
     /// An address could not be bound.
-    #[error("listen on {addr}: {source}")]
+    #[error("cannot listen on {addr}: {source}")]
     Listen { addr: SocketAddr, source: std::io::Error },
     /// openraft did not start.
     #[error("raft: {0}")]
@@ -336,7 +336,7 @@ pub trait BatchCompletion: Send + Sync {
 
 /// A change needs a higher feature level than its group has.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this needs feature level {needed}, and the broker group is at {level} ({cause})")]
+#[error("this needs feature level {needed}, but the broker group is at {level} ({cause})")]
 pub struct MissingFeatureLevel {
     pub needed: FeatureLevel,
     pub level: FeatureLevel,
@@ -347,7 +347,7 @@ pub struct MissingFeatureLevel {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LowLevelCause {
     /// A new group reaches its level by itself, a moment after its first election.
-    #[error("not every member has reported its level")]
+    #[error("not every member has reported its feature level")]
     NotReported,
     #[error("the upgrade is not finished: run `raftmq cluster finish-upgrade`")]
     UpgradeNotFinished,
@@ -369,7 +369,7 @@ pub enum ProposeError {
     #[error("{0}")]
     FeatureNotEnabled(MissingFeatureLevel),
     /// Too many submitted bytes are still waiting to be acknowledged. Nothing was written.
-    #[error("{bytes} bytes are in flight, the limit is {limit}")]
+    #[error("{bytes} bytes are waiting to be acknowledged, and the limit is {limit}")]
     Busy {
         /// Bytes that wait for an acknowledgement.
         bytes: usize,

@@ -178,7 +178,7 @@ impl GroupServer {
             .entry(node)
             .or_insert_with(|| Arc::new(Semaphore::new(CONNECTIONS_OF_NODE_MAX)))
             .clone();
-        let too_many = |_| format!("node {node} has {CONNECTIONS_OF_NODE_MAX} connections open");
+        let too_many = |_| format!("node {node} has {CONNECTIONS_OF_NODE_MAX} connections open, which is the limit");
         permits.try_acquire_owned().map_err(too_many)
     }
 
@@ -543,7 +543,7 @@ impl RemoteMember {
                 self.check_sender(chunk.vote.leader_id.voted_for)?;
                 if !self.request_handler.follows_leader(&chunk.vote) {
                     return Err(io::Error::other(
-                        "a snapshot from a member that is not this member's leader",
+                        "refused a snapshot from a member that is not this member's leader",
                     ));
                 }
                 self.request_handler.check_leaders_log(&chunk.vote, [chunk.last_log_id].into_iter())?;
@@ -575,7 +575,7 @@ impl RemoteMember {
                     Some(out)
                 })
             }
-            kind => return Err(io::Error::other(format!("an unexpected {kind:?} message"))),
+            kind => return Err(io::Error::other(format!("received an unexpected {kind:?} message"))),
         })
     }
 
@@ -633,7 +633,7 @@ impl RequestHandler {
     fn report_fork(&self, evidence: &str) -> io::Error {
         let directory = self.store.path_of("");
         let reason = format!(
-            "the broker group's log has forked, as the directory {} shows: {evidence}. {FORK_ADVICE}",
+            "the broker group's log has forked. The directory {} shows this: {evidence}. {FORK_ADVICE}",
             directory.display()
         );
         // The first reason stays.

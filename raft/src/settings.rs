@@ -67,7 +67,7 @@ pub(crate) fn own_member(config: &GroupConfig) -> Result<&Member, StartError> {
     let refused = |reason: String| Err(StartError::Config(reason));
     for member in &config.members {
         if !(1..=NODE_MAX).contains(&member.id) {
-            return refused(format!("node {}: nodes are numbered from 1 to {NODE_MAX}", member.id));
+            return refused(format!("node {} has an invalid id: nodes are numbered from 1 to {NODE_MAX}", member.id));
         }
         if config.members.iter().filter(|other| other.id == member.id).count() > 1 {
             return refused(format!("node {} is configured twice", member.id));
@@ -76,7 +76,7 @@ pub(crate) fn own_member(config: &GroupConfig) -> Result<&Member, StartError> {
     let text = members_text(&config.members);
     if text.len() > HELLO_TEXT_MAX {
         return refused(format!(
-            "the list of members has {} bytes, the limit is {HELLO_TEXT_MAX}: {text}",
+            "the list of members has {} bytes, but the limit is {HELLO_TEXT_MAX}: {text}",
             text.len()
         ));
     }
@@ -90,8 +90,9 @@ pub(crate) fn raft_config(config: &GroupConfig) -> Result<Config, StartError> {
     let is_range = election_min < election_max && election_max <= ELECTION_TIMEOUT_MS_MAX;
     if config.heartbeat_ms == 0 || !is_range || election_min < 2 * config.heartbeat_ms {
         return Err(StartError::Config(format!(
-            "heartbeat of {} ms, election timeout of {election_min} to {election_max} ms: the timeout must be at least \
-             two heartbeats and at most {ELECTION_TIMEOUT_MS_MAX} ms, and its upper limit above the lower one",
+            "a heartbeat of {} ms and an election timeout of {election_min} to {election_max} ms are not \
+             valid. The timeout must be at least two heartbeats and at most {ELECTION_TIMEOUT_MS_MAX} ms, \
+             and its upper limit must be above its lower limit",
             config.heartbeat_ms
         )));
     }

@@ -345,14 +345,14 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<(GroupId, Membership), S
     const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
     let config = bincode::config::standard().with_limit::<MEMBERSHIP_BYTES_MAX>();
     let (stored, read): (StoredMembers, usize) = bincode::serde::decode_from_slice(bytes, config)
-        .map_err(|e| format!("undecodable membership: {e}"))?;
+        .map_err(|e| format!("cannot decode the membership: {e}"))?;
     if read != bytes.len() {
-        return Err(format!("{} bytes behind a membership", bytes.len() - read));
+        return Err(format!("{} unexpected bytes follow a membership", bytes.len() - read));
     }
     let nodes: BTreeMap<_, _> =
         stored.nodes.into_iter().map(|(id, addr)| (id, BasicNode::new(addr))).collect();
     let membership =
-        Membership::new(stored.voters, nodes).map_err(|e| format!("impossible membership: {e}"))?;
+        Membership::new(stored.voters, nodes).map_err(|e| format!("invalid membership: {e}"))?;
     Ok((stored.group, membership))
 }
 

@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The causes and the remedy if a member and its leader have committed different entries.
-pub const FORK_ADVICE: &str = "A majority has returned with older copies of its directories, or has lost \
-    power with flush = \"async\". Keep this directory, as it may have the only copy of some messages: \
-    docs/reference/returning-nodes.md#a-forked-log says how to go on";
+pub const FORK_ADVICE: &str = "A majority of the members has restarted with older copies of their directories, or has lost power \
+     with flush = \"async\". Keep this directory, because it may have the only copy of some messages. For \
+     the next steps, see docs/reference/returning-nodes.md#a-forked-log";
 
 /// An error of the store. Every variant except `TooLarge`, `Archive` and `Illegal` stops the member, unless the caller can
 /// do without a write for which the [disk is full](Self::is_disk_full).

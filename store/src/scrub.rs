@@ -242,7 +242,7 @@ impl ScrubStep {
             (frames, replacement) = (behind, rest);
         };
         if !is_continued && !are_committed {
-            return Err(mismatch("the next frame here does not continue them".to_owned()));
+            return Err(mismatch("the next frame here does not follow the received frames".to_owned()));
         }
         for (at, frame) in fitting {
             let written = segment.file.write_at(at - segment.base, frame);
@@ -287,7 +287,7 @@ impl ScrubStep {
             Ok((header, ..)) if header.physical_offset == at && header.chain != checksum => {
                 Err(StoreError::Divergence(format!(
                     "another member's frame before physical offset {at} has checksum {checksum:08x}, but \
-                     the frame there continues checksum {:08x}",
+                     the frame there expects the previous checksum {:08x}",
                     header.chain
                 )))
             }

@@ -362,7 +362,7 @@ fn tail_after(
     let dispatchable = reput.committed();
     if tail.end < dispatchable {
         return Err(StoreError::Divergence(format!(
-            "asked to truncate the log at physical offset {}, and it is committed up to {dispatchable}",
+            "cannot truncate the log at physical offset {}, because it is committed up to {dispatchable}",
             tail.end
         )));
     }
@@ -375,6 +375,7 @@ pub(crate) fn check_segment_bytes(segment_bytes: u64) -> Result<(), StoreError> 
         return Ok(());
     }
     Err(StoreError::Illegal(format!(
-        "a segment of {segment_bytes} bytes: it must be a multiple of 4096 within {SEGMENT_BYTES_MIN} and {SEGMENT_BYTES_MAX}"
+        "a segment of {segment_bytes} bytes is not allowed: the size must be a multiple of 4096 between \
+         {SEGMENT_BYTES_MIN} and {SEGMENT_BYTES_MAX}"
     )))
 }

@@ -84,7 +84,7 @@ struct TreeParser<'a> {
 
 fn parse_tree(text: &str) -> Result<Rc<Node>, Problem> {
     if text.len() > FILE_BYTES_MAX {
-        return Err((1, format!("the file has more than {} MiB: split it", FILE_BYTES_MAX >> 20)));
+        return Err((1, format!("the file has more than {} MiB: split it into several files", FILE_BYTES_MAX >> 20)));
     }
     // The parser takes this character for the end of the file, and would drop the rest.
     if let Some(at) = text.find('\0') {
@@ -95,7 +95,7 @@ fn parse_tree(text: &str) -> Result<Rc<Node>, Problem> {
     let root = parser.next_node(0)?.ok_or((1, "the file has no accounts".to_owned()))?;
     match parser.next_node(0)? {
         Some(second) if second.size > 1 => {
-            Err((second.line, "a second document begins: remove the line with ---".to_owned()))
+            Err((second.line, "a second YAML document begins here, but only one is allowed: remove the line with ---".to_owned()))
         }
         _ => Ok(root),
     }
@@ -198,7 +198,8 @@ impl Reader {
                 self.report(
                     key.line,
                     Err(format!(
-                        "line {earlier} has the same key: remove one, or begin another account with a dash"
+                        "line {earlier} has the same key: remove one of the two lines, or begin another \
+                         account with a dash"
                     )),
                 );
             }
@@ -217,7 +218,7 @@ impl Reader {
                 }
                 "accounts" => value.items().into_iter().for_each(|account| self.read_account(account)),
                 "dataVersion" => {
-                    self.report(line, Ok("ignored: the broker group counts its own versions".to_owned()))
+                    self.report(line, Ok("ignored: the broker group keeps its own version number".to_owned()))
                 }
                 _ => self.report(line, Err(format!("unknown key: expected {expected}"))),
             }

@@ -92,8 +92,8 @@ impl Editor<'_> {
             .fold((0, 0), |(users, rules), user| (users + 1, rules + user.rules.as_slice().len()));
         if users > USERS_MAX || rules > RULES_MAX {
             return Err(format!(
-                "a broker group can have {USERS_MAX} users with {RULES_MAX} rules in all: delete unused \
-                 users and rules, or use prefixes"
+                "cannot save the change, because a broker group can have {USERS_MAX} users with \
+                 {RULES_MAX} rules at most: delete unused users and rules, or use name prefixes in rules"
             )
             .into());
         }
@@ -222,10 +222,10 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
 /// The secret cannot be used. The error does not contain it.
 pub fn check_secret(secret: &str) -> Result<(), String> {
     if secret == HIDDEN_SECRET {
-        return Err(format!("{HIDDEN_SECRET} only stands for a hidden secret: give the real secret"));
+        return Err(format!("{HIDDEN_SECRET} is only a placeholder for a hidden secret: give the real secret"));
     }
     if secret.is_empty() || secret.len() > SECRET_BYTES_MAX || secret.contains(char::is_control) {
-        return Err(format!("a secret needs 1 to {SECRET_BYTES_MAX} bytes without control characters"));
+        return Err(format!("a secret needs 1 to {SECRET_BYTES_MAX} bytes, and must not contain control characters"));
     }
     Ok(())
 }

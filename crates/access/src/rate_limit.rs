@@ -66,7 +66,7 @@ impl RateLimiter {
         };
         let exceeded = |rate, unit| {
             format!(
-                "the user {} is limited to {rate} {unit} per second: slow down, or raise its limit",
+                "the user {} is limited to {rate} {unit} per second: slow down, or raise the user's limit",
                 user.name
             )
         };

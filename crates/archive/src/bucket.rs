@@ -60,7 +60,7 @@ pub async fn try_writes(bucket: &dyn Bucket, broker_name: &str, name: &str) -> R
     bucket.delete(&key).await?;
     (read? == PROBE_CONTENT[1..]).then_some(()).ok_or_else(|| {
         BucketError::Refused(format!(
-            "{} returns different bytes from those that were written: check the store",
+            "{} returns different bytes from those that were written: check the archive's storage",
             bucket.name()
         ))
     })
@@ -69,7 +69,7 @@ pub async fn try_writes(bucket: &dyn Bucket, broker_name: &str, name: &str) -> R
 pub(crate) fn timed_out(bucket: &dyn Bucket, limit: Duration) -> BucketError {
     let name = bucket.name();
     BucketError::Unreachable(format!(
-        "{name} has not answered for {limit:?}: check the store and the network"
+        "{name} has not answered for {limit:?}: check the archive's storage and the network"
     ))
 }
 

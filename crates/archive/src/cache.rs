@@ -34,14 +34,14 @@ const ENTRY_BYTES: usize = 512;
 /// The cache remembers this many runs. A search needs about one for each doubling of the number of objects.
 const RUNS_MAX: usize = 4096;
 
-pub(crate) const NO_BUCKET: &str = "the broker group has an archive, and this node was started without one: \
-    give every member the same --archive";
+pub(crate) const NO_BUCKET: &str = "the broker group has an archive, but this node was started without one: give every member the same \
+     --archive";
 
 fn describe_damage(bucket: &dyn Bucket, key: &str, last_ms: i64, how: &str) -> String {
     let after = DateTime::from_timestamp_millis(last_ms + 1).unwrap_or_default();
     format!(
-        "the archived object {}/{key} is {how}: put an intact copy there, or skip its messages by resetting \
-         the consumer offsets to {}",
+        "the archived object {}/{key} is {how}: replace the object with an intact copy, or skip the \
+         object's messages by resetting the consumer offsets to {}",
         bucket.name(),
         after.to_rfc3339_opts(SecondsFormat::Millis, true)
     )
@@ -287,7 +287,7 @@ impl Cache {
             other => other.map_err(unavailable)?,
         };
         let decoded = self.threads.run(move || name.decode(&stored)).await;
-        decoded.ok_or(ReadError::Loading)?.map_err(|why| damaged(&format!("corrupt, as {why}")))
+        decoded.ok_or(ReadError::Loading)?.map_err(|why| damaged(&format!("corrupt, because {why}")))
     }
 
     fn end_load(&self, key: String, name: PieceName, content: Result<Content, ReadError>) {

@@ -46,8 +46,8 @@ impl PartSender {
 pub enum VerifyError {
     /// The folder is this broker group's, and it lacks the object or has other bytes under its key.
     #[error(
-        "the object {url} is missing, cut short or changed, while the log still has its messages: let all \
-         members share one archive, and find out what has changed the object"
+        "the object {url} is missing, cut short or changed, but the log still has its messages: make sure \
+         that all members use the same archive, and find out what has changed the object"
     )]
     Lost { id: ObjectId, url: String },
     #[error(transparent)]
@@ -94,15 +94,15 @@ impl Folder<'_> {
         let outcome = match owner {
             Ok(owner) if owner.get(..ORIGIN_DIGITS) == self.group.as_bytes().get(..ORIGIN_DIGITS) => Ok(()),
             Ok(owner) => Err(BucketError::Refused(format!(
-                "{place} is the archive of another broker group, {}: set --archive to another path. If that \
-                 broker group is lost, restore it from a backup. Keep the folder, because it has the only \
-                 copy of its old messages",
+                "{place} is the archive of another broker group, {}: set --archive to another path. If \
+                 that broker group is lost, restore it from a backup. Keep the folder, because it has the \
+                 only copy of that broker group's old messages",
                 owner.trim_ascii().escape_ascii()
             ))),
             Err(BucketError::Missing(_)) if needs_owner => Err(BucketError::Refused(format!(
-                "{place} is not this broker group's archive, as it lacks the file `owner`: give every \
-                 member the same --archive, and make sure that all members reach the same files there. If \
-                 that file or the whole archive is lost, run `raftmq archive take-over`"
+                "{place} is not this broker group's archive, because it lacks the file `owner`: give \
+                 every member the same --archive, and make sure that all members reach the same files \
+                 there. If that file or the whole archive is lost, run `raftmq archive take-over`"
             ))),
             Err(BucketError::Missing(_)) if may_claim => {
                 let content = stream::iter([Bytes::from(format!("{}\n", self.group))]).boxed();
@@ -164,7 +164,7 @@ impl Folder<'_> {
         }
         let differs = || {
             BucketError::Refused(format!(
-                "{}/{key} differs from what was written: check the store",
+                "{}/{key} differs from what was written: check the archive's storage",
                 bucket.name()
             ))
         };

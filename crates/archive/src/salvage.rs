@@ -76,7 +76,7 @@ impl<'a> Salvage<'a> {
     async fn unpack(&self, extent: Extent) -> Result<Bytes, String> {
         let is_too_large = extent.stored_bytes.max(extent.plain_bytes) as usize > PIECE_BYTES_MAX;
         if is_too_large || extent.at.checked_add(extent.stored_bytes.into()).is_none() {
-            return Err("it names a piece of an impossible size".to_owned());
+            return Err("the object refers to a piece that has an impossible size".to_owned());
         }
         extent.unpack(&self.read(extent.range()).await?)
     }

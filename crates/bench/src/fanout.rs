@@ -161,7 +161,7 @@ impl ProcessMemory {
     fn of(pid: u32) -> anyhow::Result<Self> {
         let path = format!("/proc/{pid}/status");
         let status = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-        Self::parse(&status).with_context(|| format!("no memory in {path}"))
+        Self::parse(&status).with_context(|| format!("cannot find the memory usage in {path}"))
     }
 
     fn parse(status: &str) -> Option<Self> {
@@ -175,7 +175,7 @@ impl ProcessMemory {
 
 /// Opens the connections, sends the pulls, and then sends the messages that the pulls wait for.
 pub(super) fn measure(args: &FanoutArgs, world: &World) -> anyhow::Result<FanoutReport> {
-    ensure!(args.holds >= args.connections, "{} pulls for {} connections", args.holds, args.connections);
+    ensure!(args.holds >= args.connections, "{} pulls are too few for {} connections", args.holds, args.connections);
     current_thread_runtime()?.block_on(async {
         let target = Target::find(&args.target, world).await?;
         // The first messages create the topic.
@@ -446,7 +446,7 @@ impl Consumer {
             let pull = self
                 .pulls
                 .get_mut(index as usize)
-                .ok_or_else(|| format!("a response to request {}, which was not made", answer.opaque))?;
+                .ok_or_else(|| format!("received a response to request {}, which was not made", answer.opaque))?;
             counts.record_answer(pull.number, answer.code);
             if answer.code != response::SUCCESS && !means_no_messages(answer.code) {
                 refused += 1;
@@ -526,7 +526,7 @@ impl<'a> Producer<'a> {
             let index = answer.opaque.wrapping_sub(OPAQUE_MIN) as usize;
             let sent = self.in_flight.get_mut(index).and_then(Option::take);
             let sent = sent
-                .ok_or_else(|| format!("a response to request {}, which is not in flight", answer.opaque))?;
+                .ok_or_else(|| format!("received a response to request {}, which is not in flight", answer.opaque))?;
             match answer.code {
                 response::SUCCESS if counts.counting.get() => {
                     counts.tally.borrow_mut().record_latency((now - sent).as_nanos() as u64);

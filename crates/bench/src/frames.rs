@@ -269,13 +269,13 @@ impl ResponseScanner {
         let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
         let header_len = u32::from_be_bytes([0, h1, h2, h3]) as usize;
         if length > FRAME_BYTES_MAX - 4 || header_len + 4 > length {
-            return Err(format!("a response frame of {length} bytes with a header of {header_len}"));
+            return Err(format!("a response frame of {length} bytes cannot have a header of {header_len} bytes"));
         }
         if rest.len() + 4 < length {
             return Ok(None);
         }
         if encoding != 0 {
-            return Err(format!("a response header in encoding {encoding}, not JSON"));
+            return Err(format!("a response header has the encoding {encoding}, not JSON"));
         }
         let (header, body) = rest[..length - 4].split_at(header_len);
         let code = self.code(header).ok_or_else(|| bad_header_error("code", header))?;
@@ -353,7 +353,7 @@ fn parse_leading_integer(text: &[u8]) -> Option<i64> {
 #[cold]
 fn bad_header_error(what: &str, header: &[u8]) -> String {
     let shown = String::from_utf8_lossy(&header[..header.len().min(200)]);
-    format!("a response header without a usable {what}: {shown}")
+    format!("a response header has no usable {what}: {shown}")
 }
 
 /// Returns the remark of a response, for error messages.

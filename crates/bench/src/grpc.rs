@@ -97,7 +97,7 @@ pub(super) fn measure(args: &GrpcArgs, world: &World) -> anyhow::Result<SendRepo
         let connect = async |number| {
             let connected =
                 Connection::connect(&*world.network, args.addr(), &format!("bench-{run:x}-{number}")).await;
-            let connection = connected.with_context(|| format!("connect to {}", args.addr()))?;
+            let connection = connected.with_context(|| format!("cannot connect to {}", args.addr()))?;
             anyhow::Ok((send_settings(&connection, args).await?, connection))
         };
         let connections = try_join_all((0..args.connections).map(connect)).await?;
@@ -166,7 +166,7 @@ async fn send_settings(connection: &Connection, args: &GrpcArgs) -> anyhow::Resu
     };
     let commands = stream::iter([Bytes::from(command.encode_to_vec())]).chain(stream::pending());
     let mut telemetry = connection.open(Method::Telemetry, commands).await?;
-    telemetry.message().await?.context("the settings get no answer")?;
+    telemetry.message().await?.context("the broker did not answer the client's settings")?;
     Ok(telemetry)
 }
 

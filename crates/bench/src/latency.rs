@@ -179,7 +179,7 @@ impl ProducerAndConsumer {
         let (acknowledged, delivered) = tokio::try_join!(acknowledged, delivered)?;
         let (count, at) = delivered;
         if count != 1 {
-            return Err(format!("{count} messages for one send: the topic is not idle"));
+            return Err(format!("received {count} messages after sending only one: the topic is not idle"));
         }
         self.offset += count;
         self.acknowledged.record_latency((acknowledged.1 - start).as_nanos() as u64);

@@ -27,7 +27,7 @@ const PULL_MESSAGES_MAX: i64 = 4096;
 /// Acknowledges sends without storing them, until the process ends.
 pub fn run_null_server(listen: SocketAddr, world: &World) -> anyhow::Result<()> {
     current_thread_runtime()?.block_on(async {
-        let listener = world.network.listen(listen).with_context(|| format!("listen on {listen}"))?;
+        let listener = world.network.listen(listen).with_context(|| format!("cannot listen on {listen}"))?;
         tracing::info!(%listen, "null server started; it stores nothing");
         serve(listener).await
     })

@@ -119,7 +119,7 @@ impl QueryClient<'_> {
                 tally.record_latency(began.elapsed().as_nanos() as u64);
                 // Finding more than `hits` messages is not an error, because a broker may have stored a retried send twice.
                 if found < hits {
-                    bail!("{key} finds {found} messages, not {hits}");
+                    bail!("the query for {key} found {found} messages instead of {hits}");
                 }
             }
         }
@@ -143,7 +143,7 @@ impl QueryClient<'_> {
             response::SUCCESS => {
                 let mut found = 0;
                 for record in RecordIter::new(&answer.body) {
-                    record.context("decode a record of the query's response")?;
+                    record.context("cannot decode a record of the query's response")?;
                     found += 1;
                 }
                 Ok(found)
@@ -158,7 +158,7 @@ impl QueryClient<'_> {
         let began = Instant::now();
         while self.count_matches(key, true).await? == 0 {
             if began.elapsed() > ANSWER_TIMEOUT {
-                bail!("{key} is not found for {} s", ANSWER_TIMEOUT.as_secs());
+                bail!("the key {key} was not found within {} s", ANSWER_TIMEOUT.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -78,7 +78,7 @@ impl Target {
     }
 
     pub(super) async fn connect(&self) -> Result<Stream, String> {
-        self.network.connect(&self.addr).await.map_err(|e| format!("connect to {}: {e}", self.addr))
+        self.network.connect(&self.addr).await.map_err(|e| format!("cannot connect to {}: {e}", self.addr))
     }
 
     pub(super) fn credentials(&self) -> Option<&Credentials> {
@@ -115,6 +115,6 @@ impl Target {
         }
         let fields = OffsetResponse::decode(&answer)?;
         u64::try_from(fields.offset)
-            .with_context(|| format!("{} gives the offset {}", self.addr, fields.offset))
+            .with_context(|| format!("{} returned the invalid offset {}", self.addr, fields.offset))
     }
 }

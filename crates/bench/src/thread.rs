@@ -4,7 +4,7 @@ use anyhow::Context;
 
 /// Creates a runtime that runs on this thread alone.
 pub(super) fn current_thread_runtime() -> anyhow::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().context("start a runtime")
+    tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start a runtime")
 }
 
 /// Returns this thread's CPU time in ns, or 0 where the system does not report it.

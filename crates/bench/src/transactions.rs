@@ -164,7 +164,7 @@ impl<'a> Connection<'a> {
         while let Some(response) = self.wire.input.next()? {
             let slot = response.opaque.wrapping_sub(OPAQUE_MIN) as usize;
             let Some(TransactionSlot { began, is_ending }) = self.slots.get(slot).copied() else {
-                return Err(format!("a response to request {}, which is not in flight", response.opaque));
+                return Err(format!("received a response to request {}, which is not in flight", response.opaque));
             };
             self.in_flight -= 1;
             if response.code != response::SUCCESS {
@@ -224,7 +224,7 @@ impl<'a> Connection<'a> {
 fn message_position(response: &Response<'_>) -> Result<(u64, u64), String> {
     let none = || {
         format!(
-            "a send response without the message's position: {}",
+            "a send response does not contain the message's position: {}",
             String::from_utf8_lossy(response.header)
         )
     };

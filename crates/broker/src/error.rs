@@ -25,7 +25,7 @@ pub enum NotServing {
     /// This member was elected, but has not yet applied and dispatched all entries of earlier terms.
     #[error("this broker has just become the leader and is not ready yet")]
     NotReady,
-    #[error("this broker hands leadership over")]
+    #[error("this broker is transferring its leadership to another node")]
     TransferringLeadership,
     #[error("there is no leader at the moment")]
     NoLeader,
@@ -49,72 +49,82 @@ fn at_address(address: Option<&str>) -> String {
 /// A configured or built-in limit is reached. The same request can succeed later.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LimitReached {
-    #[error("there are {0} topics, as many as maxTopicCount allows")]
+    #[error("cannot create the topic: there are {0} topics, which is the limit set by maxTopicCount")]
     Topics(usize),
     /// No more topics fit into the broker's registration request to the name servers. The field is the number of bytes that the
     /// existing topics take up in it.
     #[error(
-        "the topics take {0} bytes in the registration with the name servers, and a registration cannot be \
-         larger: delete unused topics"
+        "cannot add a topic, because the broker's registration with the name servers has reached its size \
+         limit (the topics take {0} bytes): delete unused topics"
     )]
     RegistrationBytes(usize),
     #[error(
-        "there are {0} subscription groups, as many as maxSubscriptionGroupCount allows: \
-         set unusedGroupReservedTime to delete unused ones"
+        "cannot create the consumer group: there are {0} subscription groups, which is the limit set by \
+         maxSubscriptionGroupCount. To have unused consumer groups deleted, set unusedGroupReservedTime"
     )]
     Groups(usize),
     /// Too many committed offsets. There is one for each queue of each consumer group.
-    #[error("there are {0} consumer offsets, as many as maxConsumerOffsetCount allows")]
+    #[error("cannot store another offset: there are {0} consumer offsets, which is the limit set by \
+         maxConsumerOffsetCount")]
     Offsets(usize),
     #[error(
-        "there are {0} offsets in lite topics, as many as allowed: delete consumer groups, or let lite \
-         topics expire"
+        "cannot store another offset: there are {0} offsets in lite topics, which is the limit. Delete \
+         consumer groups, or let lite topics expire"
     )]
     ChildOffsets(usize),
     /// Too many consumer offsets are waiting to be proposed to the log.
-    #[error("{0} consumer offsets wait to be committed, as many as allowed")]
+    #[error("cannot accept another offset now: {0} consumer offsets are waiting to be committed, which is the \
+         limit")]
     PendingOffsets(usize),
     /// Too many requests are waiting until their consumer offsets are in the log.
-    #[error("{0} requests wait for consumer offsets, as many as allowed")]
+    #[error("cannot accept the request now: {0} requests are waiting for consumer offsets to be stored, which \
+         is the limit")]
     OffsetRequests(usize),
-    #[error("there are {0} queue locks, as many as allowed")]
+    #[error("cannot lock another queue: there are {0} queue locks, which is the limit")]
     Locks(usize),
-    #[error("there are {0} producer groups, as many as allowed")]
+    #[error("cannot register another producer group: there are {0} producer groups, which is the limit")]
     ProducerGroups(usize),
     /// Too many consumer groups have connected members.
-    #[error("there are {0} consumer groups, as many as allowed")]
+    #[error("cannot register another consumer group: {0} consumer groups are connected, which is the limit")]
     ConsumerGroups(usize),
-    #[error("the consumer group or producer group has {0} clients, as many as allowed")]
+    #[error("cannot register the client: its consumer group or producer group has {0} clients, which is the \
+         limit")]
     ClientsPerGroup(usize),
     /// Too many memberships of clients in producer and consumer groups, over all connections.
-    #[error("there are {0} memberships in consumer groups and producer groups, as many as allowed")]
+    #[error("cannot register the client: all clients together have {0} memberships in consumer groups and \
+         producer groups, which is the limit")]
     Memberships(usize),
     /// The clients of one connection have joined too many groups.
-    #[error("this connection has {0} memberships in consumer groups and producer groups, as many as allowed")]
+    #[error("cannot register the client: this connection has {0} memberships in consumer groups and producer \
+         groups, which is the limit")]
     MembershipsPerConnection(usize),
     /// Too many half messages are waiting for a commit or rollback.
-    #[error("{0} transactions are pending, as many as allowed")]
+    #[error("cannot begin another transaction: {0} transactions are pending, which is the limit")]
     PendingHalfMessages(usize),
     #[error(
-        "{0} take {1} % of the usable disk space, as much as allowed: wait until some of them are delivered \
-         or decided, end some with `raftmq delay` or `raftmq transaction`, or enlarge the disks"
+        "cannot accept the message: {0} take {1} % of the usable disk space, which is the limit. Wait \
+         until some of them are delivered or decided, end some with `raftmq delay` or `raftmq \
+         transaction`, or enlarge the disks"
     )]
     WaitingBytes(&'static str, u8),
     /// Too many commits and rollbacks of transactions are waiting to be written to the log.
-    #[error("{0} commits and rollbacks of transactions are pending, as many as allowed")]
+    #[error("cannot end the transaction now: {0} commits and rollbacks of transactions are pending, which is \
+         the limit")]
     PendingEnds(usize),
     /// The subscriptions of all consumer groups together take too much memory.
-    #[error("the subscriptions of all consumer groups have {0} bytes, as many as allowed")]
+    #[error("cannot register the subscription: the subscriptions of all consumer groups take {0} bytes, which \
+         is the limit")]
     SubscriptionBytes(usize),
-    #[error("{0} pops wait for messages, as many as allowed")]
+    #[error("cannot accept another pop request: {0} pop requests are waiting for messages, which is the limit")]
     WaitingReceives(usize),
-    #[error("{0} popped messages are not acknowledged, as many as allowed")]
+    #[error("cannot deliver more messages: {0} popped messages are not acknowledged, which is the limit")]
     InFlightMessages(usize),
-    #[error("{0} recalled messages wait for their time, as many as allowed")]
+    #[error("cannot recall another message: {0} recalled messages have not reached their delivery time yet, \
+         which is the limit")]
     Recalls(usize),
     #[error(
-        "there are {0} request modes, as many as maxSubscriptionGroupCount allows: delete unused consumer \
-         groups"
+        "cannot store another request mode: there are {0} request modes, which is the limit set by \
+         maxSubscriptionGroupCount. Delete unused consumer groups"
     )]
     RequestModes(usize),
     /// The log accepts no more proposals at the moment.
@@ -130,10 +140,10 @@ pub enum LimitReached {
 /// A topic of the type MIXED has neither lite topics nor priorities, so it is no remedy for these.
 fn type_remedy(own: &str, sent: &str) -> &'static str {
     match (own, sent) {
-        ("LITE", _) => "name a lite topic, or send it to another topic",
-        ("PRIORITY", _) => "give it a priority, or send it to another topic",
-        (_, "LITE" | "PRIORITY") => "send it to a topic of that type",
-        _ => "send it to another topic, or set message.type to MIXED",
+        ("LITE", _) => "set a lite topic on the message, or send the message to another topic",
+        ("PRIORITY", _) => "give the message a priority, or send the message to another topic",
+        (_, "LITE" | "PRIORITY") => "send the message to a topic of that type",
+        _ => "send the message to another topic, or set the topic's message.type to MIXED",
     }
 }
 
@@ -143,12 +153,13 @@ pub enum ChildError {
     #[error("{LITE_NAME_RULE}")]
     IllegalName,
     #[error(
-        "the consumer group {0} consumes no lite topics: set its attribute lite.bind.topic to their parent"
+        "the consumer group {0} is not set up to consume lite topics: set its attribute lite.bind.topic \
+         to their parent topic"
     )]
     Unbound(String),
     #[error(
-        "the consumer group {0} has the attribute lite.bind.topic: use a lite consumer, or another consumer \
-         group"
+        "the consumer group {0} has the attribute lite.bind.topic, so it can consume only lite topics: \
+         use a lite consumer, or another consumer group"
     )]
     Bound(String),
     #[error(
@@ -164,21 +175,22 @@ pub enum ChildError {
     )]
     Wildcard(String),
     #[error(
-        "max_children (maxLmqConsumeQueueNum) allows {0} lite topics and light queues: raise it, set \
-         lite.topic.expiration, or delete light queues"
+        "cannot create another lite topic or light queue, because max_children (maxLmqConsumeQueueNum) \
+         allows only {0}: raise that setting, set lite.topic.expiration, or delete light queues"
     )]
     TooManyChildren(usize),
     #[error(
-        "the names of all lite topics and light queues may have {0} bytes: set lite.topic.expiration, or \
-         delete light queues"
+        "cannot create another lite topic or light queue, because their names together are limited to {0} \
+         bytes: set lite.topic.expiration, or delete light queues"
     )]
     NameBytes(usize),
     #[error(
-        "a client may subscribe to {0} lite topics: unsubscribe, or raise the consumer group's \
-         lite.sub.client.quota"
+        "cannot subscribe, because a client is limited to {0} lite topics: unsubscribe from some, or \
+         raise the consumer group's lite.sub.client.quota"
     )]
     ClientQuota(usize),
-    #[error("max_lite_subscriptions allows {0} subscriptions of all clients: unsubscribe, or raise it")]
+    #[error("cannot subscribe, because max_lite_subscriptions allows only {0} subscriptions for all clients \
+         together: unsubscribe from some lite topics, or raise that setting")]
     TooManySubscriptions(usize),
 }
 
@@ -204,7 +216,7 @@ pub enum Error {
     #[error("the outcome is unknown: {0}")]
     OutcomeUnknown(String),
     /// The term changed before the request was appended to the log. The request had no effect.
-    #[error("the request was planned in term {of}, but the current term is {now}")]
+    #[error("the request had no effect, because it was planned in Raft term {of}, but the current term is {now}")]
     TermChanged {
         /// The term in which the operation was planned.
         of: u64,
@@ -250,7 +262,8 @@ pub enum Error {
     TopicNotReadable(String),
     /// The next message of a light queue is from a topic that a rule denies to the reader.
     #[error(
-        "the light queue has a message of {0}, and a rule denies the user Sub on Topic:{0}: remove that rule, or move the offset past the message"
+        "cannot read the light queue, because its next message is from the topic {0}, and a rule denies \
+         the user Sub on Topic:{0}: remove that rule, or move the offset past the message"
     )]
     TopicDenied(String),
     /// The group's `consumeBroadcastEnable` is off.
@@ -294,7 +307,8 @@ pub enum Error {
         detail: String,
     },
     #[error(
-        "the topic {topic} takes messages of the type {own}, and this one is {sent}: {}",
+        "the topic {topic} accepts only messages of the type {own}, but this message has the type {sent}: \
+         {}",
         type_remedy(.own, .sent)
     )]
     WrongMessageType { topic: String, own: &'static str, sent: &'static str },
@@ -335,11 +349,11 @@ pub enum Error {
     #[error(transparent)]
     Name(#[from] NameError),
     #[error(
-        "the name of the consumer group has {0} bytes, at most {CONSUMER_GROUP_LEN_MAX}: clients of 4.x \
-         cannot read messages of a longer retry topic"
+        "the name of the consumer group has {0} bytes, but the limit is {CONSUMER_GROUP_LEN_MAX}. With a \
+         longer name, RocketMQ 4.x clients cannot read the retry topic"
     )]
     GroupNameTooLong(usize),
-    #[error("a topic has at most {max} queues, not {queues}")]
+    #[error("a topic can have at most {max} queues, but the request asks for {queues}")]
     TooManyQueues {
         /// The requested number of queues.
         queues: u32,
@@ -347,9 +361,9 @@ pub enum Error {
         max: u32,
     },
     /// The client id is empty or too long.
-    #[error("the client id has {0} bytes, which is not allowed")]
+    #[error("the client id is empty or too long: it has {0} bytes")]
     ClientId(usize),
-    #[error("the request names {queues} queues, more than {max}")]
+    #[error("the request lists {queues} queues, but the limit is {max}")]
     TooManyQueuesInRequest {
         /// The number of queues in the request.
         queues: usize,

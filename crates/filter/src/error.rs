@@ -16,7 +16,7 @@ pub struct SqlError {
 pub enum SqlErrorKind {
     #[error("more than {EXPRESSION_BYTES_MAX} bytes")]
     TooLong,
-    #[error("more than {NESTING_MAX} parentheses and operators inside each other")]
+    #[error("more than {NESTING_MAX} parentheses and operators are nested inside each other")]
     TooDeep,
     #[error("more than {OPERATIONS_MAX} operators and operands")]
     TooLarge,
@@ -24,26 +24,26 @@ pub enum SqlErrorKind {
     TooManyProperties,
     #[error("unexpected character {0:?}")]
     UnexpectedCharacter(char),
-    #[error("a text without its closing quote")]
+    #[error("a string has no closing quote")]
     OpenText,
-    #[error("a comment without its end")]
+    #[error("a comment is not closed")]
     OpenComment,
     /// `expected` describes what the grammar requires here, and `found` quotes the start of what the expression has instead.
     #[error("expected {expected}, found {found}")]
     Unexpected { expected: &'static str, found: String },
-    #[error("an operand that is neither true nor false")]
+    #[error("expected a boolean operand")]
     NotBoolean,
-    #[error("an operand that cannot be compared by size")]
+    #[error("an operand cannot be compared with <, <=, > or >=")]
     NotOrdered,
-    #[error("a comparison with NULL, which needs IS NULL")]
+    #[error("cannot compare with NULL (use IS NULL instead)")]
     ComparedWithNull,
-    #[error("a comparison of TRUE or FALSE with a number or a text")]
+    #[error("cannot compare TRUE or FALSE with a number or a string")]
     BooleanWithOther,
-    #[error("IN for something other than a property")]
+    #[error("the left side of IN must be a property")]
     InWithoutProperty,
-    #[error("BETWEEN with its lower limit above its upper limit")]
+    #[error("the lower limit of BETWEEN is above the upper limit")]
     EmptyRange,
-    #[error("a number out of range")]
+    #[error("a number is out of range")]
     NumberOutOfRange,
 }
 
@@ -52,6 +52,6 @@ pub enum SqlErrorKind {
 pub enum MatchError {
     #[error("a property that is compared with a number is not a number")]
     NotANumber,
-    #[error("a truth value is compared with a text")]
+    #[error("a boolean cannot be compared with a string")]
     BooleanWithText,
 }

@@ -485,7 +485,7 @@ impl<'a> Parser<'a> {
 
     /// Reads a string literal and returns its unescaped content.
     fn parse_text(&mut self) -> Result<Box<str>, SqlError> {
-        let Token::Text(quoted) = self.token else { return self.unexpected("a text in quotes") };
+        let Token::Text(quoted) = self.token else { return self.unexpected("a string in quotes") };
         self.advance()?;
         Ok(quoted.replace("''", "'").into())
     }

@@ -78,15 +78,15 @@ pub fn start(
     views: Views,
     process: Arc<ProcessContext>,
 ) -> anyhow::Result<BrokerServer> {
-    anyhow::ensure!(config.node_id > 0, "node id 0 stands for the leader: choose an id of 1 or more");
+    anyhow::ensure!(config.node_id > 0, "node id 0 is reserved for the leader: choose an id of 1 or more");
     let listen = |address| process.world.network.listen(address);
     let listener =
-        listen(config.listen).with_context(|| format!("listen for clients on {}", config.listen))?;
-    let address = listener.local_addr().context("the listening address")?;
+        listen(config.listen).with_context(|| format!("cannot listen for clients on {}", config.listen))?;
+    let address = listener.local_addr().context("cannot get the listening address")?;
     let acceptor = |listener| Acceptor::new(listener, process.connection_limit.clone());
     let mut acceptors = Vec::new();
     if config.vip {
-        match vip_address(address).and_then(|vip| listen(vip).with_context(|| format!("listen on {vip}"))) {
+        match vip_address(address).and_then(|vip| listen(vip).with_context(|| format!("cannot listen on {vip}"))) {
             Ok(listener) => acceptors.push(acceptor(listener)),
             Err(error) => tracing::warn!(
                 event = "host-setup",
@@ -198,7 +198,8 @@ pub fn vip_address(clients: SocketAddr) -> anyhow::Result<SocketAddr> {
     match clients.port().checked_sub(VIP_PORT_DISTANCE) {
         Some(port @ 1..) => Ok(SocketAddr::new(clients.ip(), port)),
         _ => anyhow::bail!(
-            "{clients} has no VIP port, which is {VIP_PORT_DISTANCE} lower: choose a higher port"
+            "cannot open the VIP port for {clients}, because the VIP port must be {VIP_PORT_DISTANCE} \
+             below the client port: choose a higher port"
         ),
     }
 }

@@ -92,7 +92,7 @@ impl KvFile {
         let text = serde_json::to_vec(&FileContent::new(config.namespaces().clone())?)?;
         let (disk, path) = (self.world.disk.clone(), self.path.clone());
         let written = self.world.threads.run(move || disk.replace(&path, &text)).await;
-        written.context("the thread that writes has failed")??;
+        written.context("the thread that writes the KV configuration has failed")??;
         Ok(())
     }
 }

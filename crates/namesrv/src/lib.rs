@@ -98,8 +98,8 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
     let listener = world
         .network
         .listen(config.listen)
-        .with_context(|| format!("listen on {} as a name server", config.listen))?;
-    let addr = listener.local_addr().context("the name server's address")?;
+        .with_context(|| format!("cannot listen on {} as a name server", config.listen))?;
+    let addr = listener.local_addr().context("cannot get the name server's address")?;
     let connection_limit = ConnectionLimit::new(
         "a name server's",
         config.clients_max + server::BROKER_CONNECTIONS_MAX,

@@ -243,7 +243,8 @@ impl Server {
                 )
             }
             Verdict::UsersUnknown => {
-                let remark = "this name server knows no users yet: ask another one";
+                let remark = "this name server cannot check logins, because it has no users yet: ask another name \
+                     server";
                 (Command::response_to(request, response::SYSTEM_ERROR).with_remark(remark), Then::Close)
             }
             Verdict::Refused { answer, is_authenticated } => {
@@ -288,7 +289,7 @@ impl Server {
         let claim = self.input_bytes.try_claim(holder, whole, !is_stranger);
         claim
             .map(Some)
-            .ok_or_else(|| format!("no memory for a frame of {whole} bytes while others are being read"))
+            .ok_or_else(|| format!("not enough memory for a frame of {whole} bytes while other frames are being read"))
     }
 
     /// Sends the buffered responses, unless the peer's address leaves too many others unread.
@@ -299,7 +300,7 @@ impl Server {
         output: &mut BytesMut,
     ) -> Result<(), String> {
         let claim =
-            || self.output_bytes.try_claim(peer.ip(), output.len(), true).ok_or("no memory for responses");
+            || self.output_bytes.try_claim(peer.ip(), output.len(), true).ok_or("not enough memory for responses");
         let _claim = (output.len() > SMALL_FRAME_BYTES).then(claim).transpose()?;
         write(stream, output).await
     }

@@ -88,7 +88,7 @@ impl NamesrvSettings {
             let ms = value.parse().ok().filter(|ms| TIMEOUT_MS_ALLOWED.contains(ms));
             self.broker_timeout_ms = ms.ok_or_else(|| {
                 let (from, to) = (TIMEOUT_MS_ALLOWED.start(), TIMEOUT_MS_ALLOWED.end());
-                format!("{name} is a number of ms from {from} to {to}, not {value:?}")
+                format!("{name} must be a number of milliseconds from {from} to {to}, not {value:?}")
             })?;
             return Ok(());
         }
@@ -98,7 +98,7 @@ impl NamesrvSettings {
         let switch = self.boolean_settings().into_iter().find(|(switch, _)| *switch == name);
         let (_, is_on) =
             switch.ok_or_else(|| format!("{name} cannot be changed while the name server runs"))?;
-        *is_on = value.parse().map_err(|_| format!("{name} is true or false, not {value:?}"))?;
+        *is_on = value.parse().map_err(|_| format!("{name} must be true or false, not {value:?}"))?;
         Ok(())
     }
 }

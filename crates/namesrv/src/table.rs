@@ -50,21 +50,23 @@ pub(crate) struct TableLimits {
 /// Reason why a registration is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TableError {
-    #[error("{what} of {len} bytes; at least 1 and at most {NAME_BYTES_MAX} are allowed")]
+    #[error("{what} has {len} bytes, but must have 1 to {NAME_BYTES_MAX}")]
     Name { what: &'static str, len: usize },
     #[error("broker id {0} is negative")]
     NegativeId(i64),
     #[error("broker {broker} belongs to cluster {expected}, not to {found}")]
     Cluster { broker: String, expected: String, found: String },
-    #[error("{addr} says it leads {broker} in term {found}, but that had a leader of term {known}")]
+    #[error("{addr} says it leads {broker} in term {found}, but that broker group already had a leader in \
+         term {known}")]
     StaleTerm { addr: String, broker: String, found: i64, known: i64 },
     #[error("{addr} has already sent a newer registration for {broker}")]
     Stale { addr: String, broker: String },
     #[error(
-        "{addr} sent changes to topics that it has not registered for {broker}: it has to register everything"
+        "{addr} sent topic changes for {broker} that are based on an unknown registration: the broker has \
+         to register everything again"
     )]
     UnknownBaseVersion { addr: String, broker: String },
-    #[error("topic {topic:?} has {what} {found}; 0 to {QUEUES_MAX} are allowed")]
+    #[error("topic {topic:?} has {what} {found}, but the value must be from 0 to {QUEUES_MAX}")]
     Queues { topic: String, what: &'static str, found: i32 },
     #[error("the number of {what} has reached its limit of {limit}")]
     Full { what: &'static str, limit: usize },

@@ -43,7 +43,7 @@ fn explain(error: &Error) -> String {
         }
         Error::NoCertificatesPresented => "the peer has presented no certificate, and one is required",
         Error::AlertReceived(Alert::CertificateRequired) => {
-            "the peer requires a client certificate: configure one, for commands with \
+            "the peer requires a client certificate: configure one. For raftmq commands, set \
              RAFTMQ_CLIENT_CERT_FILE and RAFTMQ_CLIENT_KEY_FILE"
         }
         Error::AlertReceived(Alert::CertificateExpired) => {
@@ -55,7 +55,8 @@ fn explain(error: &Error) -> String {
         Error::AlertReceived(
             Alert::BadCertificate | Alert::CertificateUnknown | Alert::UnsupportedCertificate,
         ) => {
-            "the peer has rejected our certificate: check that it trusts our CA and connects to a host that the certificate names"
+            "the peer has rejected our certificate: check that the peer trusts our CA and connects to a \
+             host that the certificate names"
         }
         Error::InvalidMessage(_) | Error::AlertReceived(Alert::HandshakeFailure) => {
             "the peer does not use TLS on this port, or has no cipher in common with us: enable TLS 1.2 or 1.3 on both sides"
@@ -66,7 +67,8 @@ fn explain(error: &Error) -> String {
         }
         Error::PeerIncompatible(reason) => {
             return format!(
-                "the peer supports no current TLS ({reason:?}): enable TLS 1.2 with ECDHE, or TLS 1.3"
+                "the peer does not support a current TLS version or cipher ({reason:?}): enable TLS 1.2 \
+                 with ECDHE, or TLS 1.3"
             );
         }
         other => return other.to_string(),
@@ -95,10 +97,12 @@ pub(crate) fn explain_certificate(problem: &CertificateError) -> String {
             "is not valid yet: correct the clock".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not signed by a trusted CA: add its CA to the CA file, and any intermediate certificates to its own file".to_owned()
+            "is not signed by a trusted CA: add its CA to the CA file, and add any intermediate \
+             certificates to the certificate's file".to_owned()
         }
         CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "is not for {}, but for {}: connect to one of these, or issue a certificate with that host",
+            "is not for {}, but for {}: connect to one of these hosts, or issue a certificate that \
+             includes the host that you use",
             expected.to_str(),
             presented.iter().map(|name| bare_name(name)).collect::<Vec<_>>().join(", ")
         ),

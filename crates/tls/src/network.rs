@@ -129,7 +129,7 @@ impl Tls {
                 let reason = if PROXY_HEADER_STARTS.iter().any(|start| start[0] == first) {
                     "the peer does not use TLS, or is a proxy that is not listed in proxy_protocol_from"
                 } else {
-                    "the peer does not use TLS, which the setting tls enforces"
+                    "the peer does not use TLS, but the setting `tls` requires it"
                 };
                 return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }

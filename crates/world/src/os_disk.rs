@@ -64,7 +64,7 @@ impl MappedFile {
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!(
-                    "{len} bytes at {position} pass the end of {} ({} bytes)",
+                    "{len} bytes at {position} extend beyond the end of {} ({} bytes)",
                     self.path.display(),
                     self.map.len()
                 ),
@@ -254,7 +254,8 @@ fn fill_holes(file: &File, position: u64, len: u64) -> io::Result<()> {
 /// Returns the error for a file system that lacks an operation without which the store cannot work.
 fn unsupported_operation(operation: &str, error: &io::Error) -> io::Error {
     let text = format!(
-        "the file system cannot {operation}: {error}. Store the data on a local one, such as ext4 or XFS, or change its mount options"
+        "the file system cannot {operation}: {error}. Store the data on a local file system, such as ext4 \
+         or XFS, or change its mount options"
     );
     io::Error::new(io::ErrorKind::Unsupported, text)
 }

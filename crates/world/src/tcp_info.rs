@@ -53,7 +53,7 @@ fn tcp_info(stream: &impl AsFd) -> io::Result<[u8; at::END]> {
         0 if len as usize == info.len() => Ok(info),
         0 => Err(io::Error::new(
             io::ErrorKind::Unsupported,
-            "the kernel does not count sent bytes; that needs Linux 4.19",
+            "the kernel does not count sent bytes: Linux 4.19 or later is required",
         )),
         _ => Err(io::Error::last_os_error()),
     }

@@ -73,7 +73,7 @@ impl Group {
         let remaining_voters: BTreeSet<_> =
             voters.iter().copied().filter(|id| !loses_vote(node_of(*id))).collect();
         if remaining_voters.is_empty() {
-            return Err(ProposeError::Refused("nobody would be left to vote".to_owned()));
+            return Err(ProposeError::Refused("cannot make this change, because the broker group would have no voter left".to_owned()));
         }
         let has_vote = |node| voters.iter().any(|id| node_of(*id) == node);
         let removes_voter = new_roles.iter().any(|(node, _)| has_vote(*node) && loses_vote(*node));
@@ -82,8 +82,8 @@ impl Group {
             return Ok(());
         }
         Err(ProposeError::Refused(format!(
-            "only {available} of the {} remaining voters answer and have the log, but more than half of \
-             them are needed to store anything",
+            "cannot remove a voter, because only {available} of the {} remaining voters answer and have \
+             the log. A broker group needs more than half of its voters to store anything",
             remaining_voters.len()
         )))
     }
@@ -160,7 +160,7 @@ fn check_node_ids(new_roles: &[(u64, DesiredRole)]) -> Result<(), ProposeError> 
         {
             return Err(ProposeError::Refused(format!(
                 "node {node} cannot have the role {desired_role:?}: nodes are numbered from 1 to \
-                 {NODE_MAX}, and no node replaces itself"
+                 {NODE_MAX}, and a node cannot replace itself"
             )));
         }
     }

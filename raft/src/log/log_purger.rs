@@ -256,7 +256,8 @@ impl SnapshotInstaller {
         let (have, more) = (received.len() as u64, chunk.bytes.len() as u64);
         if chunk.offset != have || have + more > chunk.total_bytes || chunk.total_bytes > SNAPSHOT_BYTES_MAX {
             return Err(StoreError::Illegal(format!(
-                "a snapshot chunk of {more} bytes at {} of {} bytes, of which {have} were received",
+                "a snapshot chunk does not fit: it has {more} bytes at position {} of {} bytes, but \
+                 {have} bytes were received so far",
                 chunk.offset, chunk.total_bytes
             )));
         }
@@ -267,7 +268,7 @@ impl SnapshotInstaller {
         let snapshot = SegmentSnapshot::decode(Bytes::from(std::mem::take(received)))?;
         if snapshot.last_entry() != entry_id(&chunk.last_log_id) {
             return Err(StoreError::Illegal(format!(
-                "a snapshot of entry {:?} was announced as one of {}",
+                "the received snapshot is for entry {:?}, but was announced for entry {}",
                 snapshot.last_entry(),
                 chunk.last_log_id
             )));
@@ -277,8 +278,8 @@ impl SnapshotInstaller {
         let last = snapshot.last_entry();
         if committed_end > snapshot.start() && !self.has_entry(last.index, last.term)? {
             return Err(StoreError::Divergence(format!(
-                "its log is committed up to physical offset {committed_end}, but lacks entry {} of term {}, \
-                 which its leader has before {}",
+                "this member's log is committed up to physical offset {committed_end}, but lacks entry {} \
+                 of term {}, which its leader has before physical offset {}",
                 last.index,
                 last.term,
                 snapshot.start()

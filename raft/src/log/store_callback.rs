@@ -10,5 +10,5 @@ pub(crate) async fn wait_for_store(request: impl FnOnce(Callback)) -> Result<(),
         // Sending fails only if the caller has stopped waiting, which is harmless.
         let _ = sender.send(result);
     }));
-    receiver.await.unwrap_or_else(|_| Err(StoreError::Stopped("it gave no answer".into())))
+    receiver.await.unwrap_or_else(|_| Err(StoreError::Stopped("a request to the store got no answer".into())))
 }

@@ -38,7 +38,7 @@ pub(crate) async fn register_restarted(
         }
         peer_registry.register(theirs)
     });
-    detection.await.unwrap_or_else(|_| Err("this member stops".to_owned()))
+    detection.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
 }
 
 /// Returns the running member whose directory was copied, and its address.

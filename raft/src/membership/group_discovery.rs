@@ -75,11 +75,10 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCOVERED_MEMBERS_MAX: usize = 32;
 
 /// The advice for a directory that has stopped for good.
-const RETIRED_REMEDY: &str = "Keep this directory, as it may have the only copy of some messages. Move it \
-    aside and start the node again, so that the node can join that broker group. docs/operate/recovery.md \
-    shows how to read these messages, and how to go on with this directory instead. If the directory \
-    contains a folder groups/, leave that folder at its present path, because it holds the data of other \
-    broker groups";
+const RETIRED_REMEDY: &str = "Keep this directory, because it may have the only copy of some messages. Move it aside and start the \
+     node again, so that the node can join that broker group. docs/operate/recovery.md shows how to read \
+     these messages, and how to go on with this directory instead. If the directory contains a folder \
+     groups/, leave that folder at its present path, because it holds the data of other broker groups";
 
 /// The reason why a directory has changed its Raft id.
 #[derive(Debug)]
@@ -365,7 +364,7 @@ impl GroupDiscovery {
         &self,
         act: impl FnOnce() -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        self.threads.run(act).await.unwrap_or_else(|| Err(StoreError::Stopped("the member stops".into())))
+        self.threads.run(act).await.unwrap_or_else(|| Err(StoreError::Stopped("the member is stopping".into())))
     }
 
     /// Queries nodes until this directory has joined a group. Returns the reason if it has to change its Raft id first.
@@ -446,15 +445,15 @@ impl GroupDiscovery {
         if let Some((group, source)) = foreign_group.or(registered_group) {
             return Some(format!(
                 "the name {name} belongs to a broker group already, {group}, according to {source}. Run \
-                 `raftmq member add {node}` on one of its members to add this node, or choose another name \
-                 for a new broker group"
+                 `raftmq member add {node}` on a member of that broker group to add this node, or choose \
+                 another name for a new broker group"
             ));
         }
         let failures = (!found.failures.is_empty()).then(|| found.failures.join("; "));
         failures.map(|failures| {
             format!(
-                "the broker group is not bootstrapped until it is certain that no other broker group has \
-                 the name {name}: {failures}"
+                "the broker group is not bootstrapped yet, because this node cannot confirm that no other \
+                 broker group has the name {name}: {failures}"
             )
         })
     }
@@ -472,7 +471,7 @@ impl GroupDiscovery {
     fn create_group(&self, members: BTreeMap<NodeId, String>) -> Result<(GroupId, Vec<u8>), StoreError> {
         let group = GroupId::generate(&self.random);
         let founders = encode_voters(group, members)
-            .map_err(|e| StoreError::Illegal(format!("initial members: {e}")))?;
+            .map_err(|e| StoreError::Illegal(format!("invalid initial members: {e}")))?;
         Ok((group, founders))
     }
 
@@ -560,7 +559,8 @@ impl GroupDiscovery {
                 if own != group =>
             {
                 DiscoveryStep::Wait(format!(
-                    "the nodes that answer belong to the broker group {group}, and this directory to {own}"
+                    "the nodes that answer belong to the broker group {group}, but this directory belongs \
+                     to {own}"
                 ))
             }
             (Some(own), DiscoveryStep::Bootstrap(_)) => {

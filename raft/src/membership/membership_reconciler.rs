@@ -528,8 +528,8 @@ impl MembershipLookup for MembershipReconciler {
         if self.member_identity.group().is_none() {
             if bootstrap_members != self.bootstrap_members {
                 reply.reason = format!(
-                    "the nodes have different members for a new broker group: node {} has {:?}, node {} has \
-                     {bootstrap_members:?}",
+                    "the nodes are configured with different members for a new broker group: node {} has \
+                     {:?}, node {} has {bootstrap_members:?}",
                     self.peer_registry.node_id(),
                     self.bootstrap_members,
                     theirs.node()
@@ -560,8 +560,8 @@ impl MembershipLookup for MembershipReconciler {
             reply.reason = match leader {
                 Some(leader) => format!("node {leader} leads"),
                 None => {
-                    "the broker group has no leader that could add members: it waits for a majority of its \
-                     members"
+                    "the broker group has no leader that could add members: it is waiting for a majority \
+                     of its members"
                         .into()
                 }
             };

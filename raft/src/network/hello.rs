@@ -24,10 +24,10 @@ use crate::tables::table::FeatureLevel;
 use crate::types::NodeId;
 
 /// The reasons for refusing a connection that occur at every start and stop, and need no operator.
-pub(crate) const NOT_JOINED_REASON: &str = "one of the two members has not joined a group yet";
+pub(crate) const NOT_JOINED_REASON: &str = "one of the two members has not joined a broker group yet";
 /// The reason with which a member refuses entries for which it has no space.
 pub(crate) const DISK_FULL_REASON: &str = "the member's disk is full: it accepts no entries";
-pub(crate) const NO_MEMBER_REASON: &str = "this process has no member of the group";
+pub(crate) const NO_MEMBER_REASON: &str = "this process has no member of the broker group";
 
 /// A member's description of itself at the start of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +69,8 @@ impl Hello {
         let theirs = (&other.cluster, &other.broker_name, other.segment_bytes);
         if ours != theirs {
             return Some(format!(
-                "node {} is of cluster {}, group {}, with segments of {} bytes; this is node {} of cluster {}, group {}, with segments of {} bytes",
+                "the nodes' settings differ: node {} has cluster {}, broker group {} and segments of {} \
+                 bytes, but this node {} has cluster {}, broker group {} and segments of {} bytes",
                 other.node(),
                 theirs.0,
                 theirs.1,
@@ -84,8 +85,8 @@ impl Hello {
             && !ours.is_related(theirs)
         {
             return Some(format!(
-                "node {} belongs to the broker group {theirs}, and this node {} to {ours}: two broker \
-                 groups have the same name",
+                "node {} belongs to the broker group {theirs}, but this node {} belongs to {ours}: two \
+                 broker groups have the same name",
                 other.node(),
                 self.node(),
             ));
@@ -456,8 +457,8 @@ impl PeerRegistry {
     /// Records that a directory is a copy of one that still answers at `address`.
     pub(crate) fn record_copy(&self, copy: &Hello, original: &Hello, address: &str) {
         let reason = format!(
-            "the directory of node {} at {} is a copy of the one that runs at {address}: stop one of the two, or start this one with an \
-             empty directory and its own node id",
+            "the directory of node {} at {} is a copy of the one that runs at {address}: stop one of the \
+             two nodes, or start this node with an empty directory and its own node id",
             original.node(),
             copy.raft
         );

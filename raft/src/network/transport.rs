@@ -132,7 +132,7 @@ impl Transport {
         for address in self.addresses(target, recorded) {
             let connecting = self.connect_to(target, &address);
             let outcome = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_| {
-                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no connection to {address} in time")))
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("the connection to {address} timed out")))
             });
             match outcome {
                 Ok(connection) => {
@@ -176,7 +176,8 @@ impl Transport {
             ))
         } else {
             Err(format!(
-                "another directory answers at {address}: that of node {} instead of the expected one of node {}",
+                "another directory answers at {address}: it belongs to node {}, and is not the expected \
+                 directory of node {}",
                 theirs.node(),
                 node_of(target)
             ))

@@ -93,7 +93,8 @@ fn read_identity(store: &Store) -> Result<Option<IdentityRecord>, StoreError> {
     match record_file::read_record::<u8>(store, IDENTITY_FILE)? {
         Some(IDENTITY_FILE_VERSION) => record_file::read_record(store, IDENTITY_FILE),
         Some(version) => Err(StoreError::Illegal(format!(
-            "the file {IDENTITY_FILE} has layout {version}, this build reads layout {IDENTITY_FILE_VERSION}"
+            "the file {IDENTITY_FILE} has layout {version}, but this build reads layout \
+             {IDENTITY_FILE_VERSION}"
         ))),
         None => Ok(None),
     }

@@ -77,8 +77,8 @@ impl StateImage {
         match record_file::read_record::<u8>(store, STATE_FILE)? {
             Some(STATE_FILE_VERSION) => record_file::read_record(store, STATE_FILE),
             Some(other) => Err(StoreError::Illegal(format!(
-                "the file {STATE_FILE} has layout {other}, this build reads layout {STATE_FILE_VERSION}: the directory belongs to another \
-                 version"
+                "the file {STATE_FILE} has layout {other}, but this build reads layout \
+                 {STATE_FILE_VERSION}: the directory belongs to another version"
             ))),
             None => Ok(None),
         }
@@ -152,7 +152,7 @@ impl StateImage {
     /// Decodes the state in a snapshot.
     pub(crate) fn from_snapshot(snapshot: &SegmentSnapshot) -> Result<Self, StoreError> {
         let image: Self = record_file::decode_record(snapshot.state()).map_err(|e| {
-            StoreError::Illegal(format!("the state before physical offset {}: {e}", snapshot.start()))
+            StoreError::Illegal(format!("cannot read the state before physical offset {}: {e}", snapshot.start()))
         })?;
         let applied = image.applied.map(|(term, index)| EntryId { term, index });
         if applied != Some(snapshot.last_entry()) {
@@ -175,7 +175,7 @@ impl StateImage {
         let (group, membership) = decode_membership(&self.membership).map_err(StoreError::Illegal)?;
         if self.group != Some(group) {
             return Err(StoreError::Illegal(format!(
-                "the state belongs to broker group {:?}, but its membership to broker group {group}",
+                "the state belongs to broker group {:?}, but its membership belongs to broker group {group}",
                 self.group
             )));
         }

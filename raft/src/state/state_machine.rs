@@ -149,7 +149,7 @@ impl AppliedState {
             let is_ours = is_related || image.group == member_identity.group();
             if !is_ours && image.last_applied().is_some() {
                 return Err(StoreError::Divergence(format!(
-                    "the state belongs to broker group {:?}, but the directory to broker group {:?}",
+                    "the state belongs to broker group {:?}, but the directory belongs to broker group {:?}",
                     image.group,
                     member_identity.group()
                 ))
@@ -261,7 +261,7 @@ impl AppliedState {
         if last.is_none_or(|last| last.index < next.index && last.term <= next.term) {
             return Ok(());
         }
-        Err(StoreError::Divergence(format!("entry {next:?} is to be applied behind {last:?}")))
+        Err(StoreError::Divergence(format!("entry {next:?} cannot be applied, because it does not follow entry {last:?}")))
     }
 
     fn apply(&self, entry: &Entry) -> Result<Outcomes, io::Error> {
@@ -319,7 +319,7 @@ impl AppliedState {
 }
 
 fn stopped_error<T>() -> Result<T, StoreError> {
-    Err(StoreError::Stopped("the member stops".into()))
+    Err(StoreError::Stopped("the member is stopping".into()))
 }
 
 /// A point-in-time copy of the applied state. Serializing it is a separate step, because that is slow with many consumer offsets.
@@ -342,7 +342,7 @@ fn change_raft_id_after_loss(
     last: Option<u64>,
     world: &World,
 ) -> StartError {
-    let lost = format!("the state was checkpointed at entry {known:?} and the log ends at {last:?}");
+    let lost = format!("the state was checkpointed at entry {known:?} but the log ends at {last:?}");
     if member_identity.is_sole_voter() {
         return StoreError::Divergence(format!(
             "{lost}, and no other member has the lost entries: `raftmq recover --force-new-quorum` continues without them"

@@ -122,10 +122,10 @@ pub enum ChangeError {
         max_feature_level: FeatureLevel,
     },
     /// The change has feature level 0, but levels start at 1.
-    #[error("a change of feature level 0")]
+    #[error("a change has the invalid feature level 0")]
     NoLevel,
     /// No table has this number.
-    #[error("a command of the unknown table {0}")]
+    #[error("a command belongs to the unknown table {0}")]
     Table(u8),
     /// The end of the command is missing.
     #[error("a command of table {table} ends {missing} bytes early")]
@@ -380,7 +380,7 @@ impl<T: Table> AnyTable for T {
     fn restore(&self, image: &TableImage) -> Result<(), StoreError> {
         if image.version != T::IMAGE_VERSION {
             return Err(StoreError::Illegal(format!(
-                "an image of table {} in layout {}; this release reads layout {}",
+                "the image of table {} has layout {}, but this release reads layout {}",
                 T::NAME,
                 image.version,
                 T::IMAGE_VERSION
@@ -446,7 +446,7 @@ impl Tables {
         let prepared = self.prepare_commands(change).map_err(|e| StoreError::Illegal(e.to_string()))?;
         if let Some(alone) = prepared.iter().find(|command| command.is_with_messages && !is_with_messages) {
             return Err(StoreError::Divergence(format!(
-                "a change of table {} without its messages",
+                "a change of table {} is missing its messages",
                 alone.table
             )));
         }

@@ -142,7 +142,7 @@ impl Reput {
                 self.worker.wake();
                 if let Some(refused) = refused {
                     refused(Err(StoreError::Illegal(
-                        "too many callers wait for messages to be dispatched".into(),
+                        "too many callers are waiting for messages to be dispatched".into(),
                     )));
                 }
                 return;

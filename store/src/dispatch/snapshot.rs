@@ -123,11 +123,11 @@ impl SegmentSnapshot {
         let version = bytes.get_u32_le();
         if !(VERSION..=VERSION_WITH_CHILDREN).contains(&version) {
             let newest = VERSION_WITH_CHILDREN;
-            return Err(wrong(&format!("it has layout {version}, this release reads up to layout {newest}")));
+            return Err(wrong(&format!("it has layout {version}, but this release reads up to layout {newest}")));
         }
         let [end, term, index, at] = std::array::from_fn(|_| bytes.get_u64_le());
         let chain =
-            u32::try_from(bytes.get_u64_le()).map_err(|_| wrong("a checksum of more than 32 bits"))?;
+            u32::try_from(bytes.get_u64_le()).map_err(|_| wrong("a checksum has more than 32 bits"))?;
         let (last_ms, count) = (bytes.get_i64_le(), bytes.get_u64_le());
         if end == 0 || at >= end || end > i64::MAX as u64 {
             return Err(wrong(&format!("its last entry is at {at}, before a segment at {end}")));

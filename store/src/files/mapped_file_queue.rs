@@ -333,7 +333,7 @@ impl MappedFileQueue {
         if !fits || start.checked_add(self.file_len).is_none() {
             let range = self.range();
             return Err(StoreError::Divergence(format!(
-                "a file at {start} does not continue {range:?} in {}",
+                "a file at {start} does not follow the range {range:?} in {}",
                 self.dir.display()
             )));
         }

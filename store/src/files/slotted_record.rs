@@ -77,7 +77,7 @@ impl SlottedRecord {
             return Ok(None);
         };
         let Some((record, is_complete)) = Self::newest_record_in(&content) else {
-            return Err(corrupt_file(path, "no slot has the right checksum, so its record is lost"));
+            return Err(corrupt_file(path, "no slot has the right checksum, so the file's record is lost"));
         };
         if content.len() as u64 != FILE_BYTES {
             content.resize(FILE_BYTES as usize, 0);

@@ -361,7 +361,7 @@ impl CommitLog {
             writer.offsets.revert_records(messages, &[])?;
             writer.offsets.undo_topic_changes(placement.start);
             return Err(StoreError::Divergence(format!(
-                "entry {} announces {} records and holds {records}",
+                "entry {} announces {} records but holds {records}",
                 id.index, header.records
             )));
         }
@@ -550,8 +550,8 @@ fn check_received(id: EntryId, header: &FrameHeader, frame: &[u8]) -> Result<(),
     }
     if frame.len() != header.frame_len() || (header.term, header.index) != (term, index) {
         return Err(StoreError::Illegal(format!(
-            "received {} bytes as entry {index} of term {term}, and they hold a frame of {} \
-             bytes for entry {} of term {}",
+            "received {} bytes as entry {index} of term {term}, but they hold a frame of {} bytes for \
+             entry {} of term {}",
             frame.len(),
             header.frame_len(),
             header.index,

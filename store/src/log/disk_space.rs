@@ -65,7 +65,7 @@ pub(crate) fn election_reserve_bytes(allocation_unit: u64) -> u64 {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(test, derive(Default))]
 #[error(
-    "{free} bytes are free below {}, on a disk of {all}; the reserve is {reserve}, and the log has \
+    "{free} bytes are free below {}, on a disk of {all} bytes; the reserve is {reserve}, and the log has \
      {preallocated} bytes preallocated; queues and pending messages need {unwritten} bytes{}{}",
     dir.display(),
     if *is_refused { "; the disk has refused more space, because of a quota or of other programs" } else { "" },
@@ -117,8 +117,8 @@ impl fmt::Display for InodeBudget {
         let Self { free, unwritten, reserve } = self;
         write!(
             f,
-            "only {free} inodes are free, of which new queues and timers need {unwritten} and the reserve \
-             is {reserve}, so delete topics or other files"
+            "only {free} inodes are free. New queues and timers need {unwritten} inodes, and {reserve} \
+             are reserved. To free inodes, delete topics or other files on this disk"
         )
     }
 }

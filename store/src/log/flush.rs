@@ -155,7 +155,8 @@ impl Flusher {
         let before = last_committed.get_or_insert(committed);
         if committed.contradicts(*before) {
             return Err(StoreError::Divergence(format!(
-                "entry {committed:?} cannot be committed, because {before:?} is"
+                "entry {committed:?} cannot be committed, because it contradicts the committed entry \
+                 {before:?}"
             )));
         }
         *before = committed.max(*before);

@@ -128,7 +128,7 @@ impl fmt::Display for FrameError {
             }
             Self::Magic(found) => write!(f, "no frame header: magic and version are {found:02x?}"),
             Self::HeaderChecksum { stored, computed } => {
-                write!(f, "frame header checksum is {stored:08x}, its bytes give {computed:08x}")
+                write!(f, "frame header checksum is {stored:08x}, but the computed checksum is {computed:08x}")
             }
             Self::Kind(kind) => write!(f, "unknown frame kind {kind}"),
             Self::Reserved => write!(f, "a reserved byte of the frame header is not zero"),
@@ -139,7 +139,7 @@ impl fmt::Display for FrameError {
                 write!(f, "the frame should have {announced} bytes, but there are only {found}")
             }
             Self::PayloadChecksum { stored, computed } => {
-                write!(f, "payload checksum is {stored:08x}, its bytes give {computed:08x}")
+                write!(f, "payload checksum is {stored:08x}, but the computed checksum is {computed:08x}")
             }
         }
     }

@@ -297,8 +297,8 @@ impl QueueOffsets {
         let queue_offset = record.queue_offset() as u64;
         if ![*next, NO_QUEUE_OFFSET].contains(&queue_offset) {
             return Err(StoreError::Divergence(format!(
-                "the record at physical offset {physical_offset} has queue offset {} in queue {} of \
-                 topic {}, whose next is {next}",
+                "the record at physical offset {physical_offset} has queue offset {} in queue {} of topic \
+                 {}, but the next offset of that queue is {next}",
                 record.queue_offset(),
                 record.queue_id(),
                 record.topic(),

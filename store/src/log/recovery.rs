@@ -198,12 +198,13 @@ impl FrameCheck {
             decode_frame(bytes).map_err(|e| FrameDefect::Torn(e.to_string()))?;
         if header.physical_offset != self.at {
             let at = header.physical_offset;
-            return Err(FrameDefect::Torn(format!("a frame with physical offset {at} in its header")));
+            return Err(FrameDefect::Torn(format!("a frame has the wrong physical offset {at} in its header")));
         }
         if let Some(expected) = self.chain.filter(|chain| *chain != header.chain) {
             let found = header.chain;
             return Err(FrameDefect::Torn(format!(
-                "a frame behind checksum {found:08x}; the frame before it has {expected:08x}"
+                "a frame expects to be behind checksum {found:08x}, but the frame before it has \
+                 {expected:08x}"
             )));
         }
         let len = header.frame_len();
@@ -212,14 +213,15 @@ impl FrameCheck {
             if len <= self.filler_bytes {
                 let filled = self.filler_bytes;
                 return Err(FrameDefect::Invalid(format!(
-                    "a frame of {len} bytes behind a filler of {filled}"
+                    "a frame of {len} bytes follows a filler of {filled} bytes, although the frame would \
+                     have fitted there"
                 )));
             }
             self.last = Some(EntryId { term: header.term, index: header.index });
             self.filler_bytes = 0;
         } else if len != left {
             return Err(FrameDefect::Invalid(format!(
-                "a filler of {len} bytes with {left} left in the segment"
+                "a filler of {len} bytes does not match the {left} bytes that are left in the segment"
             )));
         } else {
             self.filler_bytes = len;
@@ -232,7 +234,7 @@ impl FrameCheck {
     fn check_entry(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), String> {
         let FrameHeader { term, index, .. } = *header;
         if self.last.is_some_and(|l| l.index.checked_add(1) != Some(index) || term < l.term) {
-            return Err(format!("entry {index} of term {term} behind {:?}", self.last));
+            return Err(format!("entry {index} of term {term} does not follow the previous entry, {:?}", self.last));
         }
         let mut records = 0;
         if header.kind == FrameKind::Messages {
@@ -243,14 +245,14 @@ impl FrameCheck {
                     (record.physical_offset() as u64, record.store_timestamp_ms());
                 if claimed_offset != at {
                     return Err(format!(
-                        "a record at physical offset {at} that contains physical offset {claimed_offset}"
+                        "a record at physical offset {at} claims to be at physical offset {claimed_offset}"
                     ));
                 }
                 if stored_ms < self.newest_ms {
                     let newest_ms = self.newest_ms;
                     return Err(format!(
-                        "a record at physical offset {at} with store timestamp {stored_ms}, \
-                         behind {newest_ms}"
+                        "a record at physical offset {at} has store timestamp {stored_ms}, which is \
+                         earlier than the previous timestamp {newest_ms}"
                     ));
                 }
                 self.newest_ms = stored_ms;
@@ -330,7 +332,7 @@ impl<'a> LogScan<'a> {
                         let recorded = self.durable;
                         return Err(segment.corruption_error(
                             at,
-                            format!("{tail:?} is here instead of {recorded:?}, which the watermarks record"),
+                            format!("the log has {tail:?} here, but the watermarks record {recorded:?}"),
                         ));
                     }
                     self.tail = tail;

@@ -91,7 +91,7 @@ impl Segments {
                 return Err(segment.corruption_error(
                     base,
                     format!(
-                        "a segment of {found} bytes; expected {} of {segment_bytes} bytes",
+                        "a segment has {found} bytes; expected {} of {segment_bytes} bytes",
                         name.display()
                     ),
                 ));

@@ -29,7 +29,7 @@ impl CommitLog {
             other => {
                 self.integrity.report_suspect(segment.base);
                 other?;
-                Err(segment.corruption_error(physical_offset, "a message within a corrupt frame".into()))
+                Err(segment.corruption_error(physical_offset, "the message is in a corrupt frame".into()))
             }
         }
     }

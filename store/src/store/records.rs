@@ -80,7 +80,7 @@ impl Store {
         let error = records.segment().corruption_error(
             records.physical_offset(),
             format!(
-                "a queue or an index names a record of {} bytes here, and the log has no such record",
+                "a queue or an index refers to a record of {} bytes here, but the log has no such record",
                 records.len()
             ),
         );

@@ -216,7 +216,7 @@ fn check_committed(log: &CommitLog, committed: Option<EntryId>) -> Result<(), St
     let Some(committed) = reached else { return Ok(()) };
     match log.frame(committed.index)?.map(|frame| frame.id()) {
         Some(found) if found != committed => Err(StoreError::Divergence(format!(
-            "entry {committed:?} was committed, and the log has {found:?} in its place"
+            "entry {committed:?} was committed, but the log has {found:?} in its place"
         ))),
         _ => Ok(()),
     }

@@ -823,7 +823,7 @@ impl ConsumeQueue {
 }
 
 fn offset_overflow_error(queue_offset: u64) -> StoreError {
-    StoreError::Illegal(format!("queue offset {queue_offset} is past every file position"))
+    StoreError::Illegal(format!("queue offset {queue_offset} is too large for a position in a file"))
 }
 
 /// The length of a file in bytes.

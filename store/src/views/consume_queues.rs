@@ -90,7 +90,8 @@ pub fn check_topic(topic: &str) -> Result<(), StoreError> {
     if topic.is_empty() || topic.len() > TOPIC_BYTES_MAX || !topic.bytes().all(allowed) {
         let shown: String = topic.chars().take(TOPIC_BYTES_MAX).collect();
         return Err(StoreError::Illegal(format!(
-            "topic {shown:?}: a name has 1 to {TOPIC_BYTES_MAX} letters, digits and characters of \"%|-_\""
+            "invalid topic {shown:?}: a name must consist of 1 to {TOPIC_BYTES_MAX} letters, digits and \
+             characters of \"%|-_\""
         )));
     }
     Ok(())

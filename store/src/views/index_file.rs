@@ -98,7 +98,7 @@ impl Header {
         let times = header.first_time_ms <= header.last_time_ms;
         let offsets = header.first_physical == start && start <= header.last_physical;
         if !times || !offsets || header.slots == 0 || !(2..=shape.entries).contains(&header.next) {
-            return Err(corrupt(file, 0, start, format!("{header:?} cannot be its header")));
+            return Err(corrupt(file, 0, start, format!("{header:?} is not a valid header for this file")));
         }
         if header.slots != shape.slots {
             return Err(contradiction_error(

@@ -229,7 +229,8 @@ impl IndexFiles {
         let Header { first_physical, last_physical, .. } = *current.header();
         if physical < last_physical {
             return Err(StoreError::Divergence(format!(
-                "{}: a key of the message at {physical}, after one of the message at {last_physical}",
+                "{}: keys are out of order: a key of the message at {physical} follows a key of the \
+                 message at {last_physical}",
                 self.dir.display()
             )));
         }

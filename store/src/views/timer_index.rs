@@ -148,7 +148,7 @@ impl TimerIndex {
             if entry.physical_offset <= slot.last_physical && slot.len() > 0 {
                 let (dir, last) = (self.dir_of(id), slot.last_physical);
                 return Err(StoreError::Divergence(format!(
-                    "{}: {entry:?}, after a message at {last}",
+                    "{}: {entry:?} is out of order: it follows a message at {last}",
                     dir.display()
                 )));
             }

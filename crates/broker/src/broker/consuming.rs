@@ -121,18 +121,21 @@ impl<C: Connection> Broker<C> {
         let family = self.replica.state().lanes.family_of(source).filter(|family| family.base == source);
         let reason = match (parent_of(source), parent_of(destination)) {
             _ if is_lane(destination) => format!(
-                "{destination} is a lane, which cannot take copied offsets: a lane starts at the right offsets by itself"
+                "cannot copy offsets to {destination}, because {destination} is a lane. A lane starts at \
+                 the right offsets by itself"
             ),
             _ if self.replica.state().lanes.family_of(destination).is_some() => format!(
-                "{destination} has lanes, which would keep their own offsets: copy to a consumer group without lanes"
+                "cannot copy the offsets, because {destination} has lanes, which would keep their own \
+                 offsets: copy to a consumer group without lanes"
             ),
             _ if let Some(family) = family => lanes_in_the_way(&family, destination),
             (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
-                "{source} consumes the lite topics of {parent}: first create or change {destination} with the \
-                 attribute lite.bind.topic={parent}"
+                "cannot copy the offsets, because {source} consumes the lite topics of {parent}: first \
+                 create or change {destination} with the attribute lite.bind.topic={parent}"
             ),
             (None, Some(parent)) => format!(
-                "{destination} consumes the lite topics of {parent}, in which {source} has no offsets: reset to a time"
+                "cannot copy the offsets, because {destination} consumes the lite topics of {parent}, and \
+                 {source} has no offsets in them. Instead, reset to a time"
             ),
             _ => return Ok(OffsetCopy { source, destination }),
         };
@@ -199,12 +202,14 @@ fn lanes_in_the_way(family: &Family, destination: &str) -> String {
     let base = &family.base;
     match family.lanes().find(|lane| family.end_of(lane).is_none()) {
         Some(lane) => format!(
-            "{base} has the lane {lane}, whose unconsumed messages {destination} would skip: first end that lane for good with \
-             `raftmq group change {lane} --end-lane`, and let {base} take over its messages"
+            "cannot copy the offsets: {base} has the lane {lane}, and {destination} would skip the lane's \
+             unconsumed messages. First end that lane for good with `raftmq group change {lane} \
+             --end-lane`, and let {base} take over its messages"
         ),
         None => format!(
-            "{base} still shares messages with its ended lane {lane}: try again when that lane has no lag, and {base} has \
-             consumed the messages from before the lane's end",
+            "cannot copy the offsets, because {base} still shares messages with its ended lane {lane}: \
+             try again when that lane has no lag, and {base} has consumed the messages from before the \
+             lane's end",
             lane = family.lanes().next().unwrap_or_default()
         ),
     }

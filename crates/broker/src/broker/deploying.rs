@@ -116,10 +116,12 @@ impl<C: Connection> Broker<C> {
             )
         } else if is_subscribed {
             format!(
-                "running consumers of {group} subscribe to {name}: stop them, or reset the offsets instead"
+                "cannot delete the offsets, because running consumers of {group} subscribe to {name}: \
+                 stop them, or reset the offsets instead"
             )
         } else if let Some(base) = base.filter(|base| state.offsets.has_begun(base, name)) {
-            format!("{group} is a lane of {base}, which reads {name}: delete the offsets of {base} first")
+            format!("cannot delete the offsets, because {group} is a lane of {base}, which reads {name}: \
+                 delete the offsets of {base} first")
         } else {
             return Box::pin(self.resets.delete_offsets(group, topic)).await;
         };

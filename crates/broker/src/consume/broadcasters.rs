@@ -117,8 +117,9 @@ impl<C: Connection> Roster<'_, C> {
         write(leadership, commands).await?;
         match count > ENTRIES_MAX {
             true => Err(Error::ChangeRejected(format!(
-                "no more than {ENTRIES_MAX} subscriptions of broadcasting consumers can be remembered: run `raftmq group \
-                 forget-stopped` for the consumer groups whose stopped consumers will not return"
+                "the broker cannot remember more than {ENTRIES_MAX} subscriptions of broadcasting \
+                 consumers: run `raftmq group forget-stopped` for the consumer groups whose stopped \
+                 consumers will not return"
             ))),
             false => Ok(()),
         }

@@ -110,11 +110,12 @@ pub enum TagsCodeMatch {
 pub enum FilterError {
     #[error(transparent)]
     Sql(#[from] SqlError),
-    #[error("the expression has {0} bytes, more than {EXPRESSION_BYTES_MAX}")]
+    #[error("the expression has {0} bytes, but the limit is {EXPRESSION_BYTES_MAX}")]
     TooLong(usize),
-    #[error("the expression has {0} operations, more than {SQL_EXPRESSION_OPERATIONS_MAX}")]
+    #[error("the expression has {0} operations, but the limit is {SQL_EXPRESSION_OPERATIONS_MAX}")]
     TooManyOperations(usize),
-    #[error("all expressions of the consumer group have more than {SQL_OPERATIONS_PER_GROUP_MAX} operations")]
+    #[error("the expressions of the consumer group together have more than {SQL_OPERATIONS_PER_GROUP_MAX} \
+         operations")]
     TooManyOperationsOfGroup,
     #[error("unknown expression type {0}")]
     UnknownType(String),

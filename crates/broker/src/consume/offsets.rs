@@ -157,8 +157,8 @@ impl PendingOffsets {
             return Ok(CommitOutcome::Ignored);
         } else if self.readers.has_missed_reset(group, topic) {
             let why = format!(
-                "the consumer group {group} was reset in {topic}, and it also pops that topic: pull again \
-                 before you commit an offset"
+                "cannot commit the offset, because the consumer group {group} was reset in {topic} and \
+                 also has pop consumers of that topic: pull again before you commit an offset"
             );
             return Err(Error::ChangeRejected(why));
         } else if self.committed.get(group, topic, queue_id) <= Some(offset) {
@@ -166,8 +166,8 @@ impl PendingOffsets {
             self.record_pull(group, topic, Duration::ZERO);
         } else if self.readers.is_mixed(group, topic) {
             return Err(Error::ChangeRejected(format!(
-                "consumers of {group} that pop {topic} are beyond offset {offset}: to go back, reset the \
-                 offsets of the consumer group"
+                "cannot commit the offset, because consumers of {group} that pop {topic} are already \
+                 beyond offset {offset}: to go back, reset the offsets of the consumer group"
             )));
         }
         let mut table = self.table();

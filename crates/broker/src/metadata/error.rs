@@ -26,10 +26,11 @@ pub enum MetadataError {
     #[error("the priority factor is {0}: use a percentage from 0 to 100")]
     PriorityFactor(u32),
     #[error(
-        "the id of a consumer to drain has to have from 1 to {0} bytes and no spaces: `raftmq group show` lists the ids"
+        "the id of a consumer to drain must have from 1 to {0} bytes and no spaces: `raftmq group show` \
+         lists the ids"
     )]
     DrainedId(usize),
-    #[error("a retry topic has no request mode of its own: {0}")]
+    #[error("cannot set a request mode for {0}, because a retry topic has no request mode of its own")]
     RequestModeOfRetries(String),
     #[error("topic[{0}] not exist")]
     RequestModeWithoutTopic(String),
@@ -40,7 +41,7 @@ pub enum MetadataError {
 /// A change of an attribute is not allowed. Each variant names the attribute.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AttributeError {
-    #[error("attribute {0:?} is neither +key nor -key")]
+    #[error("attribute {0:?} must have the form +key or -key")]
     Malformed(String),
     /// The same change both sets and removes the attribute.
     #[error("alter duplication key. key: {0}")]

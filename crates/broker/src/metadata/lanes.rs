@@ -58,7 +58,8 @@ impl LaneChecks {
                 .iter()
                 .any(|key| after.attributes.contains_key(*key))
             {
-                true => refusal(format!("{name} is not a lane: name its base group when you create it")),
+                true => refusal(format!("cannot change lane settings, because {name} is not a lane. To make a lane, give its \
+                     base consumer group when you create it")),
                 false => Ok(()),
             };
         };
@@ -68,7 +69,8 @@ impl LaneChecks {
             Some(earlier) if is_same(earlier) => return Ok(()),
             Some(earlier) if earlier.has_ended => {
                 return refusal(format!(
-                    "the lane {name} has ended for good: create a lane with another name"
+                    "the lane {name} has ended for good and cannot be started again: create a lane with \
+                     another name"
                 ));
             }
             Some(_)
@@ -76,8 +78,8 @@ impl LaneChecks {
                     && family.is_some_and(|family| family.rule_count(name) >= LANE_RULES_MAX) =>
             {
                 return refusal(format!(
-                    "the lane {name} has {LANE_RULES_MAX} rules with unconsumed messages: let the lane and \
-                     {} catch up first",
+                    "cannot change the rule, because the lane {name} still has unconsumed messages under \
+                     {LANE_RULES_MAX} rules, which is the limit: let the lane and {} catch up first",
                     lane.base
                 ));
             }
@@ -93,17 +95,19 @@ impl LaneChecks {
         let base = lane.base;
         let Some(settings) = state.groups.get(base).filter(|_| !is_system_group(base)) else {
             return refusal(format!(
-                "the base group {base} does not exist: create it before its lane {name}"
+                "the base consumer group {base} does not exist: create it before its lane {name}"
             ));
         };
         if let Some(other) = settings.lane() {
-            return refusal(format!("{base} is a lane itself: use its base group {}", other.base));
+            return refusal(format!("cannot create the lane, because {base} is a lane itself: use its base consumer group {}", other.base));
         }
         if settings.consume_message_orderly || settings.lite().is_some() {
-            return refusal(format!("{base} is orderly, and a lane would break the order of its keys"));
+            return refusal(format!("cannot create the lane, because {base} is orderly, and a lane would break the order of \
+                 messages with the same key"));
         }
         if state.lanes.family_of(base).is_some_and(|family| family.lanes().count() >= LANES_PER_BASE_MAX) {
-            return refusal(format!("{base} has {LANES_PER_BASE_MAX} lanes already: end one of them first"));
+            return refusal(format!("cannot create the lane, because {base} has {LANES_PER_BASE_MAX} lanes already: end one \
+                 of them first"));
         }
         Ok(())
     }
@@ -113,7 +117,8 @@ impl LaneChecks {
         let Some(audience) = self.subscriptions.audience(group, None) else { return Ok(()) };
         if self.locks.has_locks(group) {
             return refusal(format!(
-                "{group} has orderly consumers, and a change of lanes would break the order of their keys"
+                "{group} has orderly consumers, and a change of lanes would break the order of messages \
+                 with the same key"
             ));
         }
         let retries = retry_topic(group);
@@ -123,8 +128,8 @@ impl LaneChecks {
             && (audience.is_broadcasting() || without_retries.any(|party| party.topics().any(is_pulled)))
         {
             return refusal(format!(
-                "{group} has broadcasting or pull consumers, which read no retries and so cannot take over the messages \
-                 of an ended lane: use push or simple consumers"
+                "{group} has broadcasting or pull consumers. These consumers read no retries, so they \
+                 cannot take over the messages of an ended lane: use push or simple consumers"
             ));
         }
         Ok(())
@@ -172,19 +177,21 @@ pub(super) async fn check_deletion(
             .as_ref()
             .and_then(|family| family.lanes().find(|lane| family.end_of(lane).is_none()))
         {
-            Some(lane) => refusal(format!("{name} has the lane {lane}: end that lane first")),
+            Some(lane) => refusal(format!("cannot delete the consumer group, because {name} has the lane {lane}: end that lane first")),
             None => Ok(()),
         };
     };
     let base = lane.base;
     if !lane.has_ended {
         return refusal(format!(
-            "{name} is a lane of {base}: end it first, so that {base} gets its messages"
+            "cannot delete the consumer group, because {name} is a lane of {base}: end it first, so that \
+             {base} gets the lane's messages"
         ));
     }
     if subscriptions.audience(name, None).is_some() {
         return refusal(format!(
-            "the lane {name} still has consumers, which would create it again as an ordinary consumer group: stop them first"
+            "the lane {name} still has consumers, which would create the deleted lane again as an \
+             ordinary consumer group: stop the consumers first"
         ));
     }
     let lane_name = name.to_owned();
@@ -199,13 +206,14 @@ pub(super) async fn check_deletion(
     };
     if state.groups.has(base) && retries.read(has_retries).await? {
         return refusal(format!(
-            "the lane {name} is still handing its messages and retries back to {base}: look at `raftmq group show {name}`"
+            "the lane {name} is still handing its messages and retries back to {base}, so it cannot be \
+             deleted yet. To see the progress, run `raftmq group show {name}`"
         ));
     }
     if state.groups.has(base) && family.is_some() {
         return refusal(format!(
-            "{base} or one of its other lanes has not consumed the messages from before the end of the lane {name}: try again \
-             when they have caught up"
+            "cannot delete the lane yet, because {base} or one of its other lanes has not consumed the \
+             messages from before the end of the lane {name}: try again when they have caught up"
         ));
     }
     Ok(())

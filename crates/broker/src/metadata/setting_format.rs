@@ -73,7 +73,7 @@ impl Format {
                 }
             }
             Self::HoursOfDay => {
-                (number(text, 0..=23).ok(), "hours of the day in UTC like 04 or 04;16, or nothing for all")
+                (number(text, 0..=23).ok(), "hours of the day in UTC like 04 or 04;16, or an empty value for all hours")
             }
         };
         value.ok_or_else(|| expected.to_owned())

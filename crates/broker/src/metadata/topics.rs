@@ -174,7 +174,8 @@ impl TopicRegistry {
         let needed = queues_for_priorities(self.replica.state(), &topic.name);
         if let Some(needed) = needed.filter(|needed| topic.read_queues < *needed) {
             return Err(Error::ChangeRejected(format!(
-                "{} has a queue for each priority of its retries: keep at least {needed} read queues",
+                "cannot reduce the number of queues, because {} has a queue for each priority of its \
+                 retries: keep at least {needed} read queues",
                 topic.name
             )));
         }
@@ -199,7 +200,8 @@ impl TopicRegistry {
         }
         let topics = &self.replica.state().topics;
         if !topics.has(&topic.name) && self.replica.store().children().get(&topic.name, 0).is_some() {
-            let why = format!("{} is a light queue: delete it, or choose another name", topic.name);
+            let why = format!("cannot create the topic, because {} is a light queue: delete the light queue, or choose \
+                 another name", topic.name);
             return Err(Error::ChangeRejected(why));
         }
         let bytes = topics.registration_bytes();

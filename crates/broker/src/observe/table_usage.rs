@@ -78,7 +78,8 @@ impl TableUsageMonitor {
                 what: "subscription groups",
                 count: state.groups.count(),
                 limit: limits.groups,
-                remedy: "raise maxSubscriptionGroupCount, or have unused ones deleted (unusedGroupReservedTime)",
+                remedy: "raise maxSubscriptionGroupCount, or have unused consumer groups deleted \
+                     (unusedGroupReservedTime)",
             },
             TableUsage {
                 what: "consumer offsets",

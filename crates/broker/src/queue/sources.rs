@@ -42,7 +42,7 @@ pub(crate) enum Obstacle {
     #[error(transparent)]
     Unreadable(#[from] StoreError),
     /// The message is from this topic, which the reader must not consume.
-    #[error("the topic {0} is denied")]
+    #[error("the reader is not allowed to consume the topic {0}")]
     Denied(String),
 }
 

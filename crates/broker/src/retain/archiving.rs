@@ -212,8 +212,8 @@ impl Archiver {
         let leadership = &Leadership::current(&self.replica)?;
         let folder = folder_of(&self.replica)?;
         if folder.group.parse().is_ok_and(GroupId::is_copy) {
-            let why = "this broker group is a copy, and the original broker group still needs the archived \
-                 objects: restore without --as-copy";
+            let why = "cannot take over the archive, because this broker group is a copy, and the original \
+                 broker group still needs the archived objects: restore without --as-copy";
             return Err(Error::ChangeRejected(why.to_owned()));
         }
         folder.claim().await?;

@@ -284,7 +284,7 @@ impl Retention {
             Some(Err(error)) => {
                 return tracing::error!(%error, "the scan for expired messages failed and is repeated");
             }
-            None => return step.fail("its scan has panicked"),
+            None => return step.fail("the scan of a segment has panicked"),
         };
         if decision.awaits_transactions {
             step.fail("the transactions of a segment are not read yet");

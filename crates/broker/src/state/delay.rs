@@ -108,7 +108,7 @@ impl Table for DelayTable {
             return Ok(());
         }
         Err(StoreError::Divergence(format!(
-            "a step of delayed delivery, {progress:?}, does not continue {:?}",
+            "a step of delayed delivery, {progress:?}, does not follow the previous step, {:?}",
             *delay
         )))
     }

@@ -97,21 +97,21 @@ fn properties_are_counted_and_looked_up_once() {
 fn errors_name_reason_and_position() {
     let errors = [
         ("a > ", "expected an operand, found the end at byte 4 of the expression"),
-        ("a = 1 AND b > 'x'", "an operand that cannot be compared by size at byte 14 of the expression"),
-        ("a IN (1)", "expected a text in quotes, found \"1)\" at byte 6 of the expression"),
-        ("a = 1 OR b = NULL", "a comparison with NULL, which needs IS NULL at byte 13 of the expression"),
+        ("a = 1 AND b > 'x'", "an operand cannot be compared with <, <=, > or >= at byte 14 of the expression"),
+        ("a IN (1)", "expected a string in quotes, found \"1)\" at byte 6 of the expression"),
+        ("a = 1 OR b = NULL", "cannot compare with NULL (use IS NULL instead) at byte 13 of the expression"),
         ("a = 1 ; b", "unexpected character ';' at byte 6 of the expression"),
         (
             "a BETWEEN 5 AND 1",
-            "BETWEEN with its lower limit above its upper limit at byte 10 of the expression",
+            "the lower limit of BETWEEN is above the upper limit at byte 10 of the expression",
         ),
         ("price", ""),
-        ("a = 0.0", "a number out of range at byte 4 of the expression"),
-        ("1 OR TRUE", "an operand that is neither true nor false at byte 0 of the expression"),
-        ("TRUE = 1", "a comparison of TRUE or FALSE with a number or a text at byte 7 of the expression"),
-        ("(a = 1) IN ('x')", "IN for something other than a property at byte 1 of the expression"),
-        ("a = 'x", "a text without its closing quote at byte 4 of the expression"),
-        ("a /* = 1", "a comment without its end at byte 2 of the expression"),
+        ("a = 0.0", "a number is out of range at byte 4 of the expression"),
+        ("1 OR TRUE", "expected a boolean operand at byte 0 of the expression"),
+        ("TRUE = 1", "cannot compare TRUE or FALSE with a number or a string at byte 7 of the expression"),
+        ("(a = 1) IN ('x')", "the left side of IN must be a property at byte 1 of the expression"),
+        ("a = 'x", "a string has no closing quote at byte 4 of the expression"),
+        ("a /* = 1", "a comment is not closed at byte 2 of the expression"),
     ];
     for (source, message) in errors {
         let message_found =

@@ -196,7 +196,7 @@ impl GroupContext {
         }
         let wait_ms = oldest_wait.as_millis();
         let limit = limit.as_millis();
-        Err(Refusal::busy(format!("a message waits for {wait_ms} ms to be stored, the limit is {limit} ms")))
+        Err(Refusal::busy(format!("a message waits for {wait_ms} ms to be stored, and the limit is {limit} ms")))
     }
 
     /// Adds the cause of the overload to the refusal of a send, and records it for logs and statistics.
@@ -283,7 +283,7 @@ impl GroupContext {
             operation(&context)
         });
         let outcome = outcome.await.map_err(|error| Error::from(error).into());
-        let failed = || Refusal::error("the answer could not be created, as its thread has failed");
+        let failed = || Refusal::error("the answer could not be created, because its thread has failed");
         (outcome.and_then(|outcome| outcome.ok_or_else(failed)), runs.load(Ordering::Relaxed))
     }
 

@@ -170,13 +170,14 @@ fn check_heartbeat(heartbeat: &Heartbeat) -> Result<(), Refusal> {
     let id_len = heartbeat.client_id.len();
     if id_len == 0 || id_len > CLIENT_ID_LEN_MAX {
         return Err(Refusal::invalid_parameter(format!(
-            "the client id has {id_len} bytes, 1 to {CLIENT_ID_LEN_MAX} are allowed"
+            "the client id has {id_len} bytes, but must have 1 to {CLIENT_ID_LEN_MAX}"
         )));
     }
     let groups = heartbeat.producer_groups.len() + heartbeat.consumers.len();
     if groups > HEARTBEAT_GROUPS_MAX {
         return Err(Refusal::invalid_parameter(format!(
-            "{groups} consumer groups and producer groups in a heartbeat, at most {HEARTBEAT_GROUPS_MAX}"
+            "the heartbeat lists {groups} consumer groups and producer groups, but the limit is \
+             {HEARTBEAT_GROUPS_MAX}"
         )));
     }
     Ok(())

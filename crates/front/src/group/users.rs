@@ -44,16 +44,18 @@ pub enum UserChangeError {
     #[error("this broker has no key to encrypt secrets with: set acl_key_file on all members")]
     NoKey,
     #[error(
-        "this broker group waits for the users of its cluster, because {0}: start the nodes and name servers that are down"
+        "this broker group cannot change users yet. It is waiting for the users of its cluster, because \
+         {0}: start the nodes and name servers that are down"
     )]
     UsersUnknown(String),
     #[error(
-        "{0} has no users, or none of its leaders answers: start its nodes, or copy from another broker group"
+        "cannot copy the users, because {0} has no users or its leader does not answer: start the nodes \
+         of {0}, or copy from another broker group"
     )]
     NoSource(String),
     #[error(
-        "{from} has no enabled super user, so the copy would leave {to} without one: copy from another broker group, or \
-         first run `raftmq user add NAME --role own --broker {from}`"
+        "{from} has no enabled super user, so the copy would leave {to} without a super user: copy from \
+         another broker group, or first run `raftmq user add NAME --role own --broker {from}`"
     )]
     LastSuperUser { from: String, to: String },
     #[error(transparent)]
@@ -130,8 +132,8 @@ impl GroupContext {
         self.charge_output(channel);
         match self.enforced_access().zip(channel.grants.lock().payer.as_ref()) {
             Some((access, payer)) if !access.has_bytes_left(payer) => Err(Refusal::unavailable(
-                "[RATE_LIMIT]earlier answers have used up the user's bytes per second: slow down, or raise \
-                 its limit",
+                "[RATE_LIMIT]earlier responses have used up the user's limit of bytes per second: slow \
+                 down, or raise the limit",
             )
             .because(RefusalReason::Busy)),
             _ => Ok(()),
@@ -351,7 +353,7 @@ impl UserTurn<'_> {
         context.close_revoked_connections();
         match outcomes.first::<Users>() {
             Some(true) => Ok(()),
-            _ => Err(Error::ChangeRejected("the users were changed meanwhile: try again".to_owned()).into()),
+            _ => Err(Error::ChangeRejected("the users were changed by another request at the same time: try again".to_owned()).into()),
         }
     }
 }

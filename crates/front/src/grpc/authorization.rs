@@ -41,7 +41,7 @@ impl Caller {
                 Ok(caller)
             }
             Err(_) if directory.version() == 0 => {
-                Err(Failure::new(Code::InternalServerError, "this broker knows no users yet"))
+                Err(Failure::new(Code::InternalServerError, "this broker cannot check logins, because it has no users yet"))
             }
             Err(denial) => Err(caller.deny(call, &denial)),
         }

@@ -41,7 +41,7 @@ impl Failure {
     pub(super) fn interrupted() -> Self {
         Self::new(
             Code::MessageNotFound,
-            "no new message, as the leader has changed or is too slow, or this member is stopping",
+            "no new message, because the leader has changed or is too slow, or this member is stopping",
         )
     }
 

@@ -62,7 +62,7 @@ impl HealthMethod {
         });
         match self {
             Self::Check if !is_known => {
-                Err(RpcStatus::not_found("there is no such service: leave the name empty"))
+                Err(RpcStatus::not_found("there is no such service: leave the service name empty"))
             }
             Self::Check => Ok(framing::response(changes.take(1).map(encode))),
             Self::Watch => Ok(framing::response(

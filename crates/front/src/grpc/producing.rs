@@ -91,7 +91,7 @@ fn check<'a>(
     } else if bytes > bytes_max {
         return Err(Failure::new(
             Code::MessageBodyTooLarge,
-            format!("the body has {bytes} bytes, and max_message_size is {bytes_max}"),
+            format!("the body has {bytes} bytes, but max_message_size is {bytes_max}"),
         ));
     }
     if config.has_rocketmq_limits {

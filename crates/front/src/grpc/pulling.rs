@@ -100,9 +100,9 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
             pb::Status::new(Code::MessageNotFound, "no new message")
         }
         PullAction::OffsetMoved => {
-            pb::Status::new(Code::IllegalOffset, format!("go on at offset {}", result.next_offset))
+            pb::Status::new(Code::IllegalOffset, format!("continue at offset {}", result.next_offset))
         }
-        PullAction::RetryLater => pb::Status::new(Code::TooManyRequests, "too many pulls are held"),
+        PullAction::RetryLater => pb::Status::new(Code::TooManyRequests, "too many pulls are waiting for messages"),
     };
     match result.records.iter().map(|slice| slice.len() as u64).sum() {
         0 => call.context.stats.count_missed_get(),
@@ -138,7 +138,7 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
     let offsets = call.context.broker.offsets();
     let (topic, queue_id) = existing_queue(call, &request.message_queue)?;
     let offset = u64::try_from(request.offset)
-        .map_err(|_| Failure::new(Code::IllegalOffset, "the offset is below 0"))?;
+        .map_err(|_| Failure::new(Code::IllegalOffset, "the offset must not be negative"))?;
     let group = call.consumer_group(name_of(&request.group)).await?;
     if let CommitOutcome::Pending = call.context.broker.commit_offset(&group.name, topic, queue_id, offset)? {
         offsets

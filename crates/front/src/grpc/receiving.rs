@@ -39,7 +39,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
     if invisible.is_zero() {
         return Err(Failure::new(
             Code::IllegalInvisibleTime,
-            "the invisible time of a receive has to be above 0",
+            "the invisible time of a receive request has to be above 0",
         ));
     }
     let group = call.consumer_group(name_of(&request.group)).await?;
@@ -144,7 +144,7 @@ fn receipt_of(
     let handle =
         ReceiptHandle::parse(handle).filter(|handle| handle.broker_name == call.context.config.broker_name);
     let ReceiptHandle { is_retry, queue_id, offset, popped_ms, .. } =
-        handle.ok_or_else(|| invalid_handle("this is not the handle of a message from this broker"))?;
+        handle.ok_or_else(|| invalid_handle("the receipt handle does not belong to a message from this broker"))?;
     let group = name_of(group);
     let topic = name_of(topic);
     call.context.state.topics.existing_topic(topic)?;
@@ -171,7 +171,7 @@ pub(super) async fn acknowledge(call: &Call, request: &pb::AckMessageRequest) ->
     if !(1..=BATCH_ACK_MESSAGES_MAX).contains(&request.entries.len()) {
         return Err(Failure::new(
             Code::BadRequest,
-            format!("one request acknowledges from 1 to {BATCH_ACK_MESSAGES_MAX} messages"),
+            format!("one request must acknowledge from 1 to {BATCH_ACK_MESSAGES_MAX} messages"),
         ));
     }
     // A leadership transfer waits for the call. If it were repeated, it would fail although it has had its effect.

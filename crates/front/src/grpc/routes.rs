@@ -120,7 +120,7 @@ async fn brokers_of(
     if topic.as_ref().is_some_and(|topic| topic.encoded_len() > REPEATED_BYTES_MAX) {
         return Err(Failure::new(
             Code::IllegalTopic,
-            format!("the namespace and the name have more than {REPEATED_BYTES_MAX} bytes"),
+            format!("the namespace and the name together exceed the limit of {REPEATED_BYTES_MAX} bytes"),
         ));
     }
     let route = context

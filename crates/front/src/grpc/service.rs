@@ -121,7 +121,8 @@ impl Service {
             self.home.enforced_access().is_some() && !connection.is_authenticated.load(Ordering::Relaxed);
         if is_stranger && own > GRPC_STRANGER_CALLS_MAX {
             return Err(RpcStatus::resource_exhausted(format!(
-                "{own} calls are open on this connection without a login: try again later"
+                "the call is refused, because {own} calls are open on this connection without a login: \
+                 try again later"
             )));
         }
         Ok(open)
@@ -228,7 +229,7 @@ impl Service {
         let claim_wait = || call.outlet.account.try_claim(Budget::GrpcCalls, 1).ok();
         let caller =
             self.connection.login_pauses.attempt(name, claim_wait, login).await.ok_or_else(|| {
-                Failure::new(Code::TooManyRequests, "too many logins with this name fail: check its secret")
+                Failure::new(Code::TooManyRequests, "too many logins with this user name have failed: check the user's secret")
             })??;
         call.outlet = self.connection.outlet(holder_of(&self.home, &call.metadata, call.peer));
         Ok(caller)

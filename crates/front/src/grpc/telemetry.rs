@@ -141,7 +141,7 @@ impl Telemetry {
             None => {
                 return Err(Failure::new(
                     Code::BadRequest,
-                    "the settings have neither publishing nor subscription",
+                    "the client's settings must contain either `publishing` or `subscription`",
                 ));
             }
         };

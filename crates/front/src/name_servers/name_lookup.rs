@@ -95,8 +95,8 @@ async fn query_group(process: &ProcessContext, broker: &str) -> Result<Option<Re
         return match table.get(ROLE_KEY) {
             Some(_) if table.contains_key(MEMBERS_KEY) => Ok(None),
             Some(_) => {
-                Err("its release does not report its broker group: upgrade it, or start this node with \
-                     --join"
+                Err("its release is too old to report its broker group: upgrade that broker, or start \
+                     this node with --join"
                     .into())
             }
             None => Err("it is not a RaftMQ broker: choose another --broker-name".into()),

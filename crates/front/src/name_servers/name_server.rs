@@ -373,7 +373,7 @@ impl NameServer<'_> {
                 call_over_connection(connection, request, deadline_in(NAME_SERVER_TIMEOUT)).await
             }
             RegistrationPath::Forwarded(_) => {
-                Err(PeerError::Body("other members forward whole registrations only".into()))
+                Err(PeerError::Body("only a full registration can be forwarded through another member".into()))
             }
         }
     }

@@ -14,7 +14,7 @@ pub(crate) enum PeerError {
     Refused { code: i32, remark: String },
     #[error("the request cannot be created: {0}")]
     Body(String),
-    #[error("the broker at {0} has this broker name")]
+    #[error("the broker at {0} already uses this broker name")]
     NameTaken(String),
 }
 

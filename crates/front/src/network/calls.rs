@@ -41,7 +41,7 @@ pub(crate) enum CallError {
     Timeout(Duration),
     #[error("[BUSY]the client has {0} unanswered requests")]
     TooMany(usize),
-    #[error("[BUSY]too many bytes wait to be sent")]
+    #[error("[BUSY]too many bytes are waiting to be sent")]
     Congested,
     #[error("the client has no Telemetry stream at the moment")]
     NoTelemetry,

@@ -193,7 +193,7 @@ impl GrpcClient {
             }
             _ => {
                 let refusal = Command::response_to(&request, response::REQUEST_CODE_NOT_SUPPORTED);
-                return Ok(refusal.with_remark("gRPC clients have no such command".to_owned()));
+                return Ok(refusal.with_remark("gRPC clients do not support this command".to_owned()));
             }
         };
         Ok(match body {

@@ -192,7 +192,7 @@ fn write_frame(out: &mut BytesMut, kind: FrameKind, stream: u32, content: impl F
 }
 
 fn protocol_error(violation: impl std::fmt::Display) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, format!("another member sends {violation}"))
+    io::Error::new(ErrorKind::InvalidData, format!("protocol error: another member sent {violation}"))
 }
 
 impl MuxReader {

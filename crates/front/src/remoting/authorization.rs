@@ -74,7 +74,7 @@ impl Authorization<'_> {
             is_signed_with,
         ) {
             Err(_) if directory.version() == 0 => {
-                return Err(Refusal::unavailable("this broker knows no users yet").into());
+                return Err(Refusal::unavailable("this broker cannot check logins, because it has no users yet").into());
             }
             authenticated => authenticated?,
         };
@@ -195,7 +195,7 @@ impl Authorization<'_> {
             request::END_TRANSACTION => command.ext.get_i64("commitLogOffset").map_err(Refusal::from)?,
             _ => command.ext.get_i64("offset").map_err(Refusal::from)?,
         };
-        let offset = offset.ok_or_else(|| Refusal::error("the request names no message"))?;
+        let offset = offset.ok_or_else(|| Refusal::error("the request does not specify a message"))?;
         if context.broker.send_encoder().is_undispatched(offset) {
             context.replica.wait_until_visible().await;
         }

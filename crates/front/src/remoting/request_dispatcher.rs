@@ -196,7 +196,7 @@ impl RequestDispatcher {
         handle: impl FnOnce(&'a Arc<GroupContext>, &'a Arc<Channel>, &'a Command) -> F,
     ) -> Result<(), Refusal> {
         if self.channel.is_congested() {
-            return self.refuse(command, Refusal::busy("too many bytes wait to be sent"));
+            return self.refuse(command, Refusal::busy("too many bytes are waiting to be sent"));
         }
         let result = match self.check_role(spec) {
             Ok(()) => claim_body(&self.channel, handle(&self.context, &self.channel, command).await),
@@ -237,7 +237,7 @@ impl RequestDispatcher {
     ) -> Result<(), Refusal> {
         let may_be_refused = may_be_refused(command.code);
         if self.channel.is_congested() && may_be_refused {
-            return self.refuse(command, Refusal::busy("too many bytes wait to be sent"));
+            return self.refuse(command, Refusal::busy("too many bytes are waiting to be sent"));
         }
         if command.is_oneway() {
             return Ok(());
@@ -339,7 +339,7 @@ fn check_body_size(spec: &RequestSpec, command: &Command) -> Result<(), Refusal>
         Some(max) if command.body.len() > max => {
             let name = spec.name();
             let len = command.body.len();
-            Err(Refusal::invalid_parameter(format!("{name} with a body of {len} bytes, at most {max}")))
+            Err(Refusal::invalid_parameter(format!("the request {name} has a body of {len} bytes, but at most {max} are allowed")))
         }
         _ => Ok(()),
     }

@@ -59,13 +59,13 @@ where
 pub fn only_message(mut body: impl Buf, bytes_max: usize) -> Result<Bytes, RpcStatus> {
     let not_one = || RpcStatus::invalid_argument("this method takes exactly one request");
     if body.try_get_u8().map_err(|_| not_one())? != 0 {
-        return Err(RpcStatus::internal("the request is marked as compressed, but names no grpc-encoding"));
+        return Err(RpcStatus::internal("the request is marked as compressed, but has no header grpc-encoding"));
     }
-    let cut_off = || RpcStatus::internal("the request ends within its message");
+    let cut_off = || RpcStatus::internal("the request ends in the middle of a message");
     let len = body.try_get_u32().map_err(|_| cut_off())? as usize;
     if len > bytes_max {
         return Err(RpcStatus::out_of_range(format!(
-            "the request has {len} bytes, the limit is {bytes_max}"
+            "the request has {len} bytes, but the limit is {bytes_max}"
         )));
     } else if len > body.remaining() {
         return Err(cut_off());
@@ -93,13 +93,13 @@ pub fn error_response(status: RpcStatus) -> Response {
 /// Returns the answer to a request that is no gRPC call, or a compressed one, as gRPC's specification has it.
 pub fn refuse_format(headers: &http::HeaderMap) -> Option<Response> {
     if !headers.get(CONTENT_TYPE).is_some_and(|own| own.as_bytes().starts_with(b"application/grpc")) {
-        let text = "this port serves only gRPC over HTTP/2: use HTTP/1.1\n".to_owned();
+        let text = "this port uses HTTP/2 only for gRPC: for other requests, use HTTP/1.1\n".to_owned();
         let mut response = Response::new(ResponseBody::new(text));
         *response.status_mut() = http::StatusCode::UNSUPPORTED_MEDIA_TYPE;
         return Some(response);
     }
     headers.get("grpc-encoding").filter(|own| *own != "identity")?;
-    let mut response = error_response(RpcStatus::unimplemented("turn off the compression of calls"));
+    let mut response = error_response(RpcStatus::unimplemented("compressed calls are not supported: turn off compression in the client"));
     response.headers_mut().insert("grpc-accept-encoding", http::HeaderValue::from_static("identity"));
     Some(response)
 }

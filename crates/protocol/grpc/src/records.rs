@@ -61,7 +61,7 @@ impl<'a> SentRecord<'a> {
             if tag.contains('|') {
                 return Err(Status::new(
                     Code::IllegalMessageTag,
-                    "the tag has a |, which separates tags in filters: leave it out",
+                    "the tag must not contain |, because that character separates tags in filters",
                 ));
             }
             list.add_name(names::TAGS, tag, (Code::IllegalMessageTag, "the tag"))?;
@@ -134,7 +134,7 @@ impl PropertyList {
     fn add_priority(&mut self, priority: i32, message_type: MessageType) -> Result<(), Status> {
         if message_type != MessageType::Priority {
             let kind = message_type.as_str_name();
-            let reason = format!("a message of the type {kind} cannot have a priority: leave it out");
+            let reason = format!("a message of the type {kind} cannot have a priority: remove the priority");
             return Err(Status::new(Code::Unsupported, reason));
         } else if priority < 0 {
             return Err(Status::new(Code::BadRequest, format!("the priority is {priority}: use 0 or more")));
@@ -145,7 +145,7 @@ impl PropertyList {
     fn add_lite_topic(&mut self, name: &str, message_type: MessageType) -> Result<(), Status> {
         if message_type != MessageType::Lite {
             let kind = message_type.as_str_name();
-            let reason = format!("a message of the type {kind} cannot have a lite topic: leave it out");
+            let reason = format!("a message of the type {kind} cannot have a lite topic: remove the lite topic");
             return Err(Status::new(Code::Unsupported, reason));
         } else if !is_lite_name(name) {
             return Err(Status::new(Code::IllegalLiteTopic, LITE_NAME_RULE));
@@ -162,7 +162,8 @@ impl PropertyList {
         }
         if self.0.len() + name.len() + value.len() > PROPERTY_BYTES_MAX {
             let reason =
-                format!("the properties have more than {PROPERTY_BYTES_MAX} bytes: move some into the body");
+                format!("the properties exceed the limit of {PROPERTY_BYTES_MAX} bytes: move some properties \
+                     into the body");
             return Err(Status::new(Code::MessagePropertiesTooLarge, reason));
         }
         if !value.is_empty() {

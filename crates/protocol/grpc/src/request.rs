@@ -94,7 +94,7 @@ impl Request {
                 format!("{SEND_MESSAGES_MAX} messages, and {FIELD_BYTES_MAX} bytes besides their bodies");
             return Err(Status::new(
                 Code::PayloadTooLarge,
-                format!("a request has at most {limits}: split it"),
+                format!("a request can have at most {limits}: split the request"),
             ));
         }
         method.decode(bytes).map_err(invalid)

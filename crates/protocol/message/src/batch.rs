@@ -49,9 +49,9 @@ pub struct BatchError {
 /// Reason why a message in a batch cannot be decoded or encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchProblem {
-    #[error("{what} needs {need} bytes, {have} are left")]
+    #[error("{what} needs {need} bytes, but only {have} are left")]
     Truncated { what: &'static str, need: usize, have: usize },
-    #[error("{what} has length {len}")]
+    #[error("{what} has the invalid length {len}")]
     Length { what: &'static str, len: i64 },
 }
 

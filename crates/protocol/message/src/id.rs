@@ -67,13 +67,13 @@ impl fmt::Debug for HexId {
 /// Reasons why a string is not a valid offset message id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
-    #[error("message id of {len} characters, must have {ID_LEN_V4} or {ID_LEN_V6}")]
+    #[error("the message id has {len} characters, but must have {ID_LEN_V4} or {ID_LEN_V6}")]
     Length { len: usize },
-    #[error("message id has a character that is not a hexadecimal digit at {at}")]
+    #[error("message id has a character that is not a hexadecimal digit at position {at}")]
     Digit { at: usize },
-    #[error("message id names port {port}")]
+    #[error("message id contains the invalid port {port}")]
     Port { port: u32 },
-    #[error("message id names the negative offset {offset}")]
+    #[error("message id contains the negative offset {offset}")]
     Offset { offset: i64 },
 }
 

@@ -63,7 +63,7 @@ pub mod sys_flag {
 /// Reasons for which bytes are not a valid record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("record truncated: {what} needs {need} bytes, {have} are left")]
+    #[error("record truncated: {what} needs {need} bytes, but only {have} are left")]
     Truncated { what: &'static str, need: usize, have: usize },
     #[error("record magic {found:#010x} is neither version 1 nor version 2")]
     Magic { found: i32 },
@@ -75,9 +75,9 @@ pub enum RecordError {
     Trailing { total: usize, end: usize },
     #[error("record {what} is not UTF-8 at byte {at} of it")]
     NotUtf8 { what: &'static str, at: usize },
-    #[error("record {what} has port {port}")]
+    #[error("record {what} has the invalid port {port}")]
     Port { what: &'static str, port: i32 },
-    #[error("position {what} {value} does not fit 63 bits")]
+    #[error("position {what} {value} does not fit in 63 bits")]
     Position { what: &'static str, value: u64 },
     #[error("at byte {at} of the buffer: {source}")]
     At { at: usize, source: Box<RecordError> },

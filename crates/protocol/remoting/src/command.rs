@@ -74,11 +74,11 @@ pub enum CommandError {
     Shape(#[from] ValueTypeError),
     #[error("header has more than {EXT_FIELDS_MAX} ext fields")]
     TooManyFields,
-    #[error("binary header: {what} needs {need} bytes at {at}, {have} are left")]
+    #[error("binary header: {what} needs {need} bytes at {at}, but only {have} are left")]
     Truncated { what: &'static str, at: usize, need: usize, have: usize },
-    #[error("binary header: {what} has length {len}")]
+    #[error("binary header: {what} has the invalid length {len}")]
     Length { what: &'static str, len: i32 },
-    #[error("binary header: {extra} bytes after its end")]
+    #[error("binary header: {extra} unexpected bytes after its end")]
     Trailing { extra: usize },
 }
 

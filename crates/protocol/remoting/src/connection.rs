@@ -305,7 +305,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.shared.close("dropped by its owner");
+        self.shared.close("this process has closed the connection");
     }
 }
 

@@ -87,11 +87,11 @@ impl MessageKind {
 /// The reason why received bytes are not a valid message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("a message has {length} bytes, and the limits are 9 and {limit}")]
+    #[error("a message has {length} bytes, but must have from 9 to {limit}")]
     Length { length: usize, limit: usize },
     #[error(
-        "the other member uses protocol version {0} and this release version {PROTOCOL_VERSION}: run the \
-         same release on both nodes"
+        "the other member uses protocol version {0} and this release uses version {PROTOCOL_VERSION}: run \
+         the same release on both nodes"
     )]
     Version(u32),
     #[error("unknown message kind {0}")]
@@ -100,7 +100,7 @@ pub(crate) enum WireError {
     Short { kind: MessageKind, what: &'static str },
     #[error("a {kind:?} message has {left} bytes too many")]
     Trailing { kind: MessageKind, left: usize },
-    #[error("a {kind:?} message with a bad {what}")]
+    #[error("a {kind:?} message has an invalid {what}")]
     Bad { kind: MessageKind, what: &'static str },
 }
 

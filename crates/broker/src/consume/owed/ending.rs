@@ -38,8 +38,8 @@ impl Retries {
             if count > 0 {
                 let topic = popped_topic(group, name);
                 return Err(Error::ChangeRejected(format!(
-                    "{name} holds {count} retries of the consumer group {group}: let it consume them, or \
-                     reset it to the end of {topic}"
+                    "{name} still holds {count} retries of the consumer group {group}: wait until the \
+                     retries are consumed, or reset the consumer group to the end of {topic}"
                 )));
             }
         }

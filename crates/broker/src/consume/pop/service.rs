@@ -420,7 +420,8 @@ async fn committed_in_time<T>(outcome: impl Future<Output = Result<T, Error>>) -
 fn check_topic(topic: &str) -> Result<(), Error> {
     if is_retry_queue(topic) {
         return Err(Error::InvalidPop(format!(
-            "{topic} is a retry topic; a pop of the original topic returns its retries too"
+            "cannot pop {topic}, because it is a retry topic. A pop of the original topic returns its \
+             retries too"
         )));
     }
     Ok(())
@@ -429,7 +430,7 @@ fn check_topic(topic: &str) -> Result<(), Error> {
 fn check_message_count(max_messages: usize) -> Result<(), Error> {
     if max_messages > POP_MESSAGES_MAX {
         return Err(Error::InvalidPop(format!(
-            "a pop returns at most {POP_MESSAGES_MAX} messages, not {max_messages}"
+            "a pop returns at most {POP_MESSAGES_MAX} messages, but the request asks for {max_messages}"
         )));
     }
     Ok(())
@@ -439,7 +440,7 @@ fn check_message_count(max_messages: usize) -> Result<(), Error> {
 fn check_invisible_time(invisible: Duration) -> Result<u32, Error> {
     let too_long = || {
         Error::InvalidPop(format!(
-            "the invisible time is at most {} ms, not {}",
+            "the invisible time is at most {} ms, but the request asks for {} ms",
             INVISIBLE_TIME_MAX.as_millis(),
             invisible.as_millis()
         ))

@@ -84,7 +84,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
                 action
             }
             None => {
-                step.fail("its planning has panicked");
+                step.fail("the thread that plans delayed deliveries has panicked");
                 tracing::error!(
                     event = "internal-error",
                     "planning a delivery of delayed messages has panicked and is repeated"

@@ -130,8 +130,9 @@ impl DeliveryDriver {
     fn refuse_during_handover(&self) -> Result<(), Error> {
         if self.replica.state().handover.change().is_some() {
             return Err(Error::ChangeRejected(
-                "this broker group is being retired, and another broker group will deliver the message: use \
-                 `raftmq delay cancel` when the retirement has finished"
+                "cannot recall the message now, because this broker group is being retired, and another \
+                 broker group will deliver the message: use `raftmq delay cancel` when the retirement has \
+                 finished"
                     .to_owned(),
             ));
         }

@@ -32,7 +32,8 @@ impl WaitingMessages {
     pub fn read(replica: &Replica, topic: &str, queue_id: u32, offsets: Range<u64>) -> Result<Self, Error> {
         if ![SCHEDULE_TOPIC, TIMER_TOPIC].contains(&topic) {
             return Err(Error::Unsupported(
-                "delayed messages wait only in the topics of delay levels and of timers",
+                "cannot list delayed messages in this topic: they are kept only in the system topics for \
+                 delay levels and timers",
             ));
         }
         let unreadable = |error: StoreError| Error::Store(error.to_string());

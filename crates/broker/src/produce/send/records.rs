@@ -179,7 +179,7 @@ pub struct EncodedSend {
 pub(super) fn check_entry_size(settings: &SendSettings, bytes: usize) -> Result<(), Error> {
     if bytes > settings.entry_bytes {
         let detail =
-            format!("its records need {bytes} bytes, but a log entry holds at most {}", settings.entry_bytes);
+            format!("the records of this send need {bytes} bytes, but a log entry holds at most {}", settings.entry_bytes);
         return Err(illegal_message(settings, detail));
     }
     Ok(())

@@ -45,8 +45,9 @@ impl<'a> Destination<'a> {
             }
             Some(lite) => {
                 return Err(Error::ChangeRejected(format!(
-                    "the consumer group reads only lite topics of {}, and this dead letter is from none of them: \
-                     send the message again with `raftmq message send`",
+                    "cannot resend this dead letter, because the consumer group reads only lite topics of \
+                     {}, and the dead letter did not come from one of them: send the message again with \
+                     `raftmq message send`",
                     lite.parent
                 )));
             }
@@ -63,7 +64,8 @@ impl<'a> Destination<'a> {
             Ok(_) => Ok(destination),
             Err(_) if pulls_retries() => Ok(Self::Retries),
             Err(Error::NoTopic(_)) => Err(Error::ChangeRejected(format!(
-                "the topic {topic}, from which this dead letter came, was deleted: create it again first"
+                "the topic {topic}, from which this dead letter came, was deleted: create the topic again \
+                 first"
             ))),
             Err(other) => Err(other),
         }
@@ -87,8 +89,8 @@ fn light_queue_read_by<'a>(
     }
     match queues.into_iter().find(|name| reads(name)) {
         None if !reads(origin_topic(dead_letter)) => Err(Error::ChangeRejected(
-            "the consumer group has no offset in the topic or the light queues of this dead letter, so it \
-             is unknown which topic it reads: start one of its consumers, and try again"
+            "cannot tell where to resend this dead letter, because the consumer group has no offset in \
+             the dead letter's topic or light queues: start one of its consumers, and try again"
                 .to_owned(),
         )),
         found => Ok(found),

@@ -198,7 +198,7 @@ impl PlanBuilder<'_> {
             Error::EndTransactionRejected("Find prepared transaction message failed");
         let later = || match is_old {
             true => EndTransactionOutcome::Answered(Err(Error::OutcomeUnknown(
-                "its half message is not dispatched yet".to_owned(),
+                "the transaction's half message is not dispatched yet".to_owned(),
             ))),
             false => EndTransactionOutcome::NotDispatched,
         };
@@ -233,7 +233,7 @@ impl PlanBuilder<'_> {
                 None if end.group.is_some() => return EndTransactionOutcome::Answered(Ok(())),
                 None => {
                     return EndTransactionOutcome::Answered(Err(Error::EndTransactionRejected(
-                        "it was decided meanwhile",
+                        "the transaction has already been committed or rolled back",
                     )));
                 }
                 // An entry with this half message is in flight, so the request waits for its outcome.

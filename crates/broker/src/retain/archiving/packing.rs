@@ -181,7 +181,7 @@ impl Source for DeletedRun {
 
 fn add_record(store: &Store, builder: &mut ObjectBuilder, unit: Unit) -> Result<(), Error> {
     let record = store.record(unit.physical_offset, unit.size).map_err(unreadable)?;
-    let record = record.ok_or_else(|| unreadable("it has left the log"))?;
+    let record = record.ok_or_else(|| unreadable("the segment is no longer in the log"))?;
     builder.add(&record, unit.tags_code as i32).map_err(unreadable)
 }
 

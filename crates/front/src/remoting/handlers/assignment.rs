@@ -23,7 +23,7 @@ fn mode_name(is_pop: bool) -> String {
 /// Handles request 400.
 pub(crate) async fn query_assignment(context: Arc<GroupContext>, command: Command) -> HandlerResult {
     let query: AssignmentQuery = fastjson::parse(&command.body)
-        .map_err(|error| Refusal::error(format!("assignment query: {error}")))?;
+        .map_err(|error| Refusal::error(format!("invalid assignment query: {error}")))?;
     validate_topic(&query.topic).map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
     let mode = context.broker.consumer_groups().request_mode(&query.consumer_group, &query.topic);
     let assigned = match readable_queues(&context, &query.topic).await {
@@ -87,7 +87,8 @@ fn share_of(
     }
     let unknown = || {
         Refusal::invalid_parameter(
-            "the broker assigns queues by AVG or AVG_BY_CIRCLE: choose one of them, or let the client rebalance",
+            "the broker assigns queues only by the strategy AVG or AVG_BY_CIRCLE: choose one of them, or \
+             let the client rebalance",
         )
     };
     let strategy = Strategy::named(&query.strategy_name).ok_or_else(unknown)?;
@@ -112,7 +113,7 @@ fn share_of(
 /// Handles request 401.
 pub(crate) async fn set_request_mode(context: &GroupContext, command: &Command) -> HandlerResult {
     let request: MessageRequestMode =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("request mode: {error}")))?;
+        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid request mode: {error}")))?;
     let group = &request.consumer_group;
     let topic = &request.topic;
     let is_pop = match &*request.mode {

@@ -19,14 +19,14 @@ use crate::reply::{HandlerResult, Refusal, Reply, json};
 /// Handles request 200: creates a consumer group or changes its settings.
 pub(crate) async fn put_group(context: &GroupContext, command: &Command) -> HandlerResult {
     let config: SubscriptionGroupConfig =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("group settings: {error}")))?;
+        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid consumer group settings: {error}")))?;
     put_groups(context, &[config]).await
 }
 
 /// Handles request 225: creates consumer groups or changes their settings. Invalid ones are skipped.
 pub(crate) async fn put_group_list(context: &GroupContext, command: &Command) -> HandlerResult {
     let list: SubscriptionGroupList =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("group settings: {error}")))?;
+        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid consumer group settings: {error}")))?;
     put_groups(context, &list.group_config_list).await
 }
 
@@ -165,7 +165,7 @@ pub(crate) async fn delete_group(context: &GroupContext, command: &Command) -> H
 /// Handles request 5003: deletes consumer groups, continuing after any that is refused.
 pub(crate) async fn delete_group_list(context: &GroupContext, command: &Command) -> HandlerResult {
     let list: GroupDeletionList = fastjson::parse(&command.body)
-        .map_err(|error| Refusal::error(format!("list of consumer groups: {error}")))?;
+        .map_err(|error| Refusal::error(format!("invalid list of consumer groups: {error}")))?;
     let mut refusals = Vec::new();
     for name in &list.group_name_list {
         let deleted = context.delete_group(GroupDeletion { name, with_offsets: list.clean_offset }).await;

@@ -53,7 +53,8 @@ pub(crate) async fn all_producers(context: &Arc<GroupContext>) -> HandlerResult 
     let count = context.broker.clients().producer_count();
     if count > REPORTED_PRODUCERS_MAX {
         let remark = format!(
-            "{count} producers, at most {REPORTED_PRODUCERS_MAX}: ask for one producer group at a time"
+            "cannot list {count} producers, because the limit is {REPORTED_PRODUCERS_MAX}: ask for one \
+             producer group at a time"
         );
         return Err(Refusal::error(remark));
     }
@@ -207,7 +208,8 @@ fn stats_of_groups(context: &GroupContext, header: &BrokerConsumeStatsHeader) ->
 fn check_queue_count(queues: usize, topic: &Topic) -> Result<(), Refusal> {
     if queues + topic.read_queues as usize > REPORTED_QUEUES_MAX {
         let remark = format!(
-            "more than {REPORTED_QUEUES_MAX} queues: ask for one consumer group or one topic at a time"
+            "cannot report more than {REPORTED_QUEUES_MAX} queues: ask for one consumer group or one \
+             topic at a time"
         );
         return Err(Refusal::error(remark));
     }

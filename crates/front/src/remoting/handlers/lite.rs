@@ -84,7 +84,7 @@ pub(crate) async fn subscribe(context: &GroupContext, command: &Command) -> Hand
             "COMPLETE_REMOVE" => (SubscriptionChange::Replace, Vec::new()),
             _ => {
                 return Err(Refusal::invalid_parameter(
-                    "an action is PARTIAL_ADD, PARTIAL_REMOVE, COMPLETE_ADD or COMPLETE_REMOVE",
+                    "the action must be PARTIAL_ADD, PARTIAL_REMOVE, COMPLETE_ADD or COMPLETE_REMOVE",
                 ));
             }
         };
@@ -103,7 +103,8 @@ fn position_of(option: &OffsetOption) -> Result<Option<ChildPosition>, Refusal> 
         ("TAIL_N", count @ 0..) => Ok(Some(ChildPosition::Back(count.cast_unsigned()))),
         ("TIMESTAMP", ms) => Ok(Some(ChildPosition::Time(ms))),
         _ => Err(Refusal::invalid_parameter(
-            "an offset option is a POLICY from 0 to 2, an OFFSET or TAIL_N from 0 on, or a TIMESTAMP",
+            "an offset option must be a POLICY from 0 to 2, an OFFSET or TAIL_N of 0 or more, or a \
+             TIMESTAMP",
         )),
     }
 }

@@ -99,7 +99,8 @@ pub(crate) fn update_consumer_offset(
     // `mqadmin cloneGroupOffset` copies with this request, and would report success.
     if is_bound(&context.replica, group, topic) {
         return Err(Refusal::invalid_parameter(format!(
-            "{group} consumes lite topics, so it has no offsets in the queues of {topic}: reset it to a time"
+            "cannot store the offset: {group} consumes lite topics, so it has no offsets in the queues of \
+             {topic}. Instead, reset it to a time"
         )));
     }
     // Queue ids beyond the topic's current queue count are accepted: after a topic shrinks, a client keeps committing offsets for
@@ -109,7 +110,7 @@ pub(crate) fn update_consumer_offset(
     let queue_id =
         context.replica.topic_or_light_queue(topic)?.possible_queue(header.queue_id, queues_max)?;
     let committed = u64::try_from(header.commit_offset)
-        .map_err(|_| Refusal::error(format!("commitOffset[{}] is below 0", header.commit_offset)))?;
+        .map_err(|_| Refusal::error(format!("commitOffset[{}] must not be negative", header.commit_offset)))?;
     let commit_outcome =
         match context.broker.is_commit_from_before_reset(channel.id, group, topic, queue_id, committed) {
             true => CommitOutcome::Ignored,

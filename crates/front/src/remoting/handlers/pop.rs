@@ -30,12 +30,12 @@ use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 pub(super) fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
     u64::try_from(ms)
         .map(Duration::from_millis)
-        .map_err(|_| Refusal::invalid_parameter(format!("{field} is {ms}, below 0")))
+        .map_err(|_| Refusal::invalid_parameter(format!("{field} is {ms}, but must not be negative")))
 }
 
 pub(super) fn message_count(max_msg_nums: i32) -> Result<usize, Refusal> {
     let count = usize::try_from(max_msg_nums).ok().filter(|count| *count > 0);
-    count.ok_or_else(|| Refusal::invalid_parameter(format!("maxMsgNums is {max_msg_nums}, must be above 0")))
+    count.ok_or_else(|| Refusal::invalid_parameter(format!("maxMsgNums is {max_msg_nums}, but must be above 0")))
 }
 
 /// Returns a receive that leases nothing. Like a pull, it creates its group.
@@ -239,7 +239,7 @@ pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Comma
     let mut count = 0;
     for ack in acks {
         let offsets = ack.offsets().ok_or_else(|| {
-            Refusal::invalid_parameter("a batch needs an offset from 0 on, and bits in base64")
+            Refusal::invalid_parameter("a batch of acknowledgements needs a start offset of 0 or more, and a bit set in base64")
         })?;
         let BatchAck { consumer_group, topic, retry, queue_id, pop_time, .. } = ack;
         let receipts: Vec<_> = offsets
@@ -249,7 +249,7 @@ pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Comma
         count += receipts.len().max(1);
         if count > BATCH_ACK_MESSAGES_MAX {
             return Err(Refusal::invalid_parameter(format!(
-                "one request acknowledges at most {BATCH_ACK_MESSAGES_MAX} messages"
+                "one request can acknowledge at most {BATCH_ACK_MESSAGES_MAX} messages"
             )));
         }
         let is_origin = matches!(&*retry, "1" | "2") && !is_retry_queue(&topic);
@@ -326,7 +326,7 @@ async fn peek_waiting(
         offsets.split_once("..").and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
     let Some((offsets, queue_id)) = range.zip(u32::try_from(queue_id).ok()) else {
         return Err(Refusal::invalid_parameter(
-            "waiting needs a queue, and a range of offsets such as 5..900",
+            "the field `waiting` needs a queue id, and a range of offsets such as 5..900",
         ));
     };
     context.replica.wait_until_visible().await;

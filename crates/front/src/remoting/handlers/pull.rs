@@ -220,11 +220,11 @@ impl ReplyTarget {
         };
         let is_over_hold_limit = result.action == PullAction::RetryLater;
         let mut remark =
-            if is_over_hold_limit { "[BUSY]too many pulls are held" } else { result.status.rocketmq_name() };
+            if is_over_hold_limit { "[BUSY]too many pulls are waiting for messages" } else { result.status.rocketmq_name() };
         if !result.records.is_empty() && channel.is_backlogged() {
             // The client gets this answer only after it has read its backlog, so it may pull again at once.
             code = response::PULL_RETRY_IMMEDIATELY;
-            remark = "[BUSY]too many bytes wait to be sent";
+            remark = "[BUSY]too many bytes are waiting to be sent";
             result.next_offset = result.requested_offset;
             result.records.clear();
         }

@@ -53,7 +53,8 @@ pub(crate) async fn query_message(
     if !context.replica.wait_until_visible().await && !store.has_dispatched_all() {
         let done = store.dispatched_physical_offset();
         let end = store.max_physical_offset();
-        let remark = format!("the index is being built: it contains {done} of {end} bytes of the log");
+        let remark = format!("cannot search yet, because the index is being built: it covers {done} of {end} bytes of the \
+             log");
         return Err(Refusal::unavailable(remark));
     }
     let query = KeyQuery {
@@ -73,7 +74,7 @@ pub(crate) async fn query_message(
             // The answer can be large, so it is refused if too much output is already waiting to be sent. The check is made this
             // late because that backlog can grow while the query waits for a background thread.
             if channel.is_congested() {
-                return Err(Refusal::busy("too many bytes wait to be sent"));
+                return Err(Refusal::busy("too many bytes are waiting to be sent"));
             }
             context.check_bytes_left(&channel)?;
             find_messages(context, &channel, &query, kind)

@@ -83,7 +83,7 @@ async fn encode_reply(
     header: &SendHeader<'_>,
 ) -> Result<(RecordBuffer, i32), Refusal> {
     if header.batch {
-        return Err(Refusal::invalid_parameter("a reply is one message, not a batch"));
+        return Err(Refusal::invalid_parameter("a reply must be one message, not a batch"));
     }
     let send = convert_send(header, &command.body, channel.peer);
     let mut cache = TopicCache::default();

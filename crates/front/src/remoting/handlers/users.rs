@@ -112,7 +112,7 @@ pub(crate) async fn put_acl(context: &GroupContext, command: &Command) -> Handle
         let is_default = parse_word(POLICY_TYPES, &policy.policy_type)?.unwrap_or(false);
         for entry in &policy.entries {
             let allows = parse_word(DECISIONS, &entry.decision)?
-                .ok_or_else(|| Refusal::invalid_parameter("an entry needs a decision"))?;
+                .ok_or_else(|| Refusal::invalid_parameter("each policy entry needs the field `decision`"))?;
             rules.push(Rule {
                 is_default,
                 allows,

@@ -68,7 +68,7 @@ impl<'a> JsonReader<'a> {
                 }
                 [b'/', b'*', rest @ ..] => match rest.windows(2).position(|end| end == b"*/") {
                     Some(len) => self.at += len + 4,
-                    None => return self.fail("a comment without end"),
+                    None => return self.fail("a comment is not closed"),
                 },
                 [byte, ..] if *byte <= b' ' => self.at += 1,
                 rest => return Ok(rest.first().copied()),
@@ -135,7 +135,7 @@ impl<'a> JsonReader<'a> {
     fn read_member_name(&mut self) -> Result<Cow<'a, str>, TextError> {
         match self.peek_after_space()? {
             Some(b'"' | b'\'') => self.read_string(),
-            Some(b'{') if self.in_key => self.fail("an object as name within a name"),
+            Some(b'{') if self.in_key => self.fail("an object is used as a name inside another name"),
             Some(b'{') => {
                 self.in_key = true;
                 let object = self.read_value()?;
@@ -231,7 +231,7 @@ impl<'a> JsonReader<'a> {
             let rest = self.rest();
             match rest.iter().position(|byte| *byte == quote || *byte == b'\\') {
                 Some(len) => self.at += len,
-                None => return self.fail("a string without end"),
+                None => return self.fail("a string has no closing quote"),
             }
             let plain = &self.text[start..self.at];
             if self.rest()[0] == quote {

@@ -190,7 +190,7 @@ impl MessageEncoder<'_> {
             }
             false if is_flagged => Err(illegal_message(
                 self.settings,
-                "the flag of a transaction, without the property TRAN_MSG",
+                "the message is flagged as transactional, but does not have the property TRAN_MSG",
             )),
             is_half => Ok(is_half),
         }
