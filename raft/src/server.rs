@@ -178,7 +178,8 @@ impl GroupServer {
             .entry(node)
             .or_insert_with(|| Arc::new(Semaphore::new(CONNECTIONS_OF_NODE_MAX)))
             .clone();
-        let too_many = |_| format!("node {node} has {CONNECTIONS_OF_NODE_MAX} connections open, which is the limit");
+        let too_many =
+            |_| format!("node {node} has {CONNECTIONS_OF_NODE_MAX} connections open, which is the limit");
         permits.try_acquire_owned().map_err(too_many)
     }
 

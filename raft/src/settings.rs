@@ -67,7 +67,10 @@ pub(crate) fn own_member(config: &GroupConfig) -> Result<&Member, StartError> {
     let refused = |reason: String| Err(StartError::Config(reason));
     for member in &config.members {
         if !(1..=NODE_MAX).contains(&member.id) {
-            return refused(format!("node {} has an invalid id: nodes are numbered from 1 to {NODE_MAX}", member.id));
+            return refused(format!(
+                "node {} has an invalid id: nodes are numbered from 1 to {NODE_MAX}",
+                member.id
+            ));
         }
         if config.members.iter().filter(|other| other.id == member.id).count() > 1 {
             return refused(format!("node {} is configured twice", member.id));

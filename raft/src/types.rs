@@ -351,8 +351,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<(GroupId, Membership), S
     }
     let nodes: BTreeMap<_, _> =
         stored.nodes.into_iter().map(|(id, addr)| (id, BasicNode::new(addr))).collect();
-    let membership =
-        Membership::new(stored.voters, nodes).map_err(|e| format!("invalid membership: {e}"))?;
+    let membership = Membership::new(stored.voters, nodes).map_err(|e| format!("invalid membership: {e}"))?;
     Ok((stored.group, membership))
 }
 

@@ -49,7 +49,7 @@ pub(super) fn markdown() -> String {
         ),
         (
             Scope::Group,
-            "Settings of a group",
+            "Settings of a broker group",
             "You can [change these settings while the broker group runs](#change-a-setting-of-a-broker-group).",
         ),
     ];

@@ -84,7 +84,10 @@ struct TreeParser<'a> {
 
 fn parse_tree(text: &str) -> Result<Rc<Node>, Problem> {
     if text.len() > FILE_BYTES_MAX {
-        return Err((1, format!("the file has more than {} MiB: split it into several files", FILE_BYTES_MAX >> 20)));
+        return Err((
+            1,
+            format!("the file has more than {} MiB: split it into several files", FILE_BYTES_MAX >> 20),
+        ));
     }
     // The parser takes this character for the end of the file, and would drop the rest.
     if let Some(at) = text.find('\0') {
@@ -94,9 +97,11 @@ fn parse_tree(text: &str) -> Result<Rc<Node>, Problem> {
         TreeParser { events: Parser::new_from_str(text), anchors: BTreeMap::new(), aliased_size: 0 };
     let root = parser.next_node(0)?.ok_or((1, "the file has no accounts".to_owned()))?;
     match parser.next_node(0)? {
-        Some(second) if second.size > 1 => {
-            Err((second.line, "a second YAML document begins here, but only one is allowed: remove the line with ---".to_owned()))
-        }
+        Some(second) if second.size > 1 => Err((
+            second.line,
+            "a second YAML document begins here, but only one is allowed: remove the line with ---"
+                .to_owned(),
+        )),
         _ => Ok(root),
     }
 }

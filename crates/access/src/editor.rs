@@ -222,10 +222,14 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
 /// The secret cannot be used. The error does not contain it.
 pub fn check_secret(secret: &str) -> Result<(), String> {
     if secret == HIDDEN_SECRET {
-        return Err(format!("{HIDDEN_SECRET} is only a placeholder for a hidden secret: give the real secret"));
+        return Err(format!(
+            "{HIDDEN_SECRET} is only a placeholder for a hidden secret: give the real secret"
+        ));
     }
     if secret.is_empty() || secret.len() > SECRET_BYTES_MAX || secret.contains(char::is_control) {
-        return Err(format!("a secret needs 1 to {SECRET_BYTES_MAX} bytes, and must not contain control characters"));
+        return Err(format!(
+            "a secret needs 1 to {SECRET_BYTES_MAX} bytes, and must not contain control characters"
+        ));
     }
     Ok(())
 }

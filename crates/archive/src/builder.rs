@@ -130,8 +130,10 @@ impl ObjectBuilder {
         removed_end: u64,
     ) -> Result<(), String> {
         let run = Run { queue_id: child.queue_id, first_offset, first_number: self.count, count: 0 };
-        let children = self.children.as_mut().ok_or("cannot add a lite topic or light queue to an archived object that is not an index of such \
-             queues")?;
+        let children = self.children.as_mut().ok_or(
+            "cannot add a lite topic or light queue to an archived object that is not an index of such \
+             queues",
+        )?;
         children.begin(child, run, removed_end, self.id.start)
     }
 
@@ -142,8 +144,10 @@ impl ObjectBuilder {
     pub fn add_to_child(&mut self, message: ChildMessage<'_>) -> Result<(), String> {
         let ChildMessage { offset, physical_offset, size, tags_code, stored_ms, topic } = message;
         let misplaced = || {
-            format!("the message at physical offset {physical_offset} is not the one that its lite topic or \
-                 light queue refers to")
+            format!(
+                "the message at physical offset {physical_offset} is not the one that its lite topic or \
+                 light queue refers to"
+            )
         };
         u32::try_from(physical_offset.wrapping_sub(self.id.start)).map_err(|_| misplaced())?;
         if self.count == u32::MAX {
@@ -199,7 +203,9 @@ impl ObjectBuilder {
         let record = RecordView::parse(bytes).map_err(|error| error.to_string())?;
         let physical_offset = record.physical_offset().cast_unsigned();
         let misplaced = || {
-            format!("the message at physical offset {physical_offset} is not the one that its queue refers to")
+            format!(
+                "the message at physical offset {physical_offset} is not the one that its queue refers to"
+            )
         };
         let position = u32::try_from(physical_offset.wrapping_sub(self.id.start)).map_err(|_| misplaced())?;
         let topic = self.directory.topics.last_mut().filter(|(topic, _)| topic == record.topic());

@@ -92,7 +92,9 @@ impl Archive {
         if pages.iter().all(|page| page.matches(earlier.stored_bytes(*page))) {
             Ok(earlier)
         } else {
-            Err(ReadError::Damaged("an index of lite topics and light queues has a wrong checksum".to_owned()))
+            Err(ReadError::Damaged(
+                "an index of lite topics and light queues has a wrong checksum".to_owned(),
+            ))
         }
     }
 }

@@ -149,7 +149,10 @@ impl<'a> SendLoop<'a> {
             let slot = response.opaque.wrapping_sub(OPAQUE_MIN) as usize % self.slots.len();
             let RequestSlot { opaque, sent_ns } = self.slots[slot];
             if opaque != response.opaque {
-                return Err(format!("received a response to request {}, which is not in flight", response.opaque));
+                return Err(format!(
+                    "received a response to request {}, which is not in flight",
+                    response.opaque
+                ));
             }
             if response.code != 0 {
                 self.errors_in_round = true;

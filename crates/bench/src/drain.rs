@@ -302,7 +302,10 @@ impl Connection {
     fn handle_answer(&mut self, index: usize, opaque: u32, sent: Instant) -> Result<Option<bool>, String> {
         let Some(response) = self.wire.input.next()? else { return Ok(None) };
         if response.opaque != opaque {
-            return Err(format!("received a response to request {}, which is not in flight", response.opaque));
+            return Err(format!(
+                "received a response to request {}, which is not in flight",
+                response.opaque
+            ));
         }
         let reader = &mut self.readers[index];
         if response.code != response::SUCCESS {

@@ -175,7 +175,12 @@ impl ProcessMemory {
 
 /// Opens the connections, sends the pulls, and then sends the messages that the pulls wait for.
 pub(super) fn measure(args: &FanoutArgs, world: &World) -> anyhow::Result<FanoutReport> {
-    ensure!(args.holds >= args.connections, "{} pulls are too few for {} connections", args.holds, args.connections);
+    ensure!(
+        args.holds >= args.connections,
+        "{} pulls are too few for {} connections",
+        args.holds,
+        args.connections
+    );
     current_thread_runtime()?.block_on(async {
         let target = Target::find(&args.target, world).await?;
         // The first messages create the topic.
@@ -443,10 +448,9 @@ impl Consumer {
         while let Some(answer) = self.wire.input.next()? {
             // Opaques below `OPAQUE_MIN` are those of heartbeat responses and of the broker's own requests.
             let Some(index) = answer.opaque.checked_sub(OPAQUE_MIN) else { continue };
-            let pull = self
-                .pulls
-                .get_mut(index as usize)
-                .ok_or_else(|| format!("received a response to request {}, which was not made", answer.opaque))?;
+            let pull = self.pulls.get_mut(index as usize).ok_or_else(|| {
+                format!("received a response to request {}, which was not made", answer.opaque)
+            })?;
             counts.record_answer(pull.number, answer.code);
             if answer.code != response::SUCCESS && !means_no_messages(answer.code) {
                 refused += 1;
@@ -525,8 +529,9 @@ impl<'a> Producer<'a> {
         while let Some(answer) = self.wire.input.next()? {
             let index = answer.opaque.wrapping_sub(OPAQUE_MIN) as usize;
             let sent = self.in_flight.get_mut(index).and_then(Option::take);
-            let sent = sent
-                .ok_or_else(|| format!("received a response to request {}, which is not in flight", answer.opaque))?;
+            let sent = sent.ok_or_else(|| {
+                format!("received a response to request {}, which is not in flight", answer.opaque)
+            })?;
             match answer.code {
                 response::SUCCESS if counts.counting.get() => {
                     counts.tally.borrow_mut().record_latency((now - sent).as_nanos() as u64);

@@ -269,7 +269,9 @@ impl ResponseScanner {
         let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
         let header_len = u32::from_be_bytes([0, h1, h2, h3]) as usize;
         if length > FRAME_BYTES_MAX - 4 || header_len + 4 > length {
-            return Err(format!("a response frame of {length} bytes cannot have a header of {header_len} bytes"));
+            return Err(format!(
+                "a response frame of {length} bytes cannot have a header of {header_len} bytes"
+            ));
         }
         if rest.len() + 4 < length {
             return Ok(None);

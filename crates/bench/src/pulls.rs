@@ -64,11 +64,16 @@ pub(super) fn count_records(body: &[u8], first: u64) -> Result<u64, String> {
     while !rest.is_empty() {
         let size = rest.first_chunk().map_or(0, |size| u32::from_be_bytes(*size) as usize);
         if size < RECORD_LEN_MIN || size > rest.len() {
-            return Err(format!("a record claims to have {size} bytes, but only {} bytes of the response are left", rest.len()));
+            return Err(format!(
+                "a record claims to have {size} bytes, but only {} bytes of the response are left",
+                rest.len()
+            ));
         }
         let found = rest[QUEUE_OFFSET_AT..].first_chunk().map_or(0, |offset| u64::from_be_bytes(*offset));
         if found != offset {
-            return Err(format!("received a record with queue offset {found}, but expected queue offset {offset}"));
+            return Err(format!(
+                "received a record with queue offset {found}, but expected queue offset {offset}"
+            ));
         }
         offset += 1;
         rest = &rest[size..];

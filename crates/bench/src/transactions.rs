@@ -164,7 +164,10 @@ impl<'a> Connection<'a> {
         while let Some(response) = self.wire.input.next()? {
             let slot = response.opaque.wrapping_sub(OPAQUE_MIN) as usize;
             let Some(TransactionSlot { began, is_ending }) = self.slots.get(slot).copied() else {
-                return Err(format!("received a response to request {}, which is not in flight", response.opaque));
+                return Err(format!(
+                    "received a response to request {}, which is not in flight",
+                    response.opaque
+                ));
             };
             self.in_flight -= 1;
             if response.code != response::SUCCESS {

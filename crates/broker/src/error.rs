@@ -64,8 +64,10 @@ pub enum LimitReached {
     )]
     Groups(usize),
     /// Too many committed offsets. There is one for each queue of each consumer group.
-    #[error("cannot store another offset: there are {0} consumer offsets, which is the limit set by \
-         maxConsumerOffsetCount")]
+    #[error(
+        "cannot store another offset: there are {0} consumer offsets, which is the limit set by \
+         maxConsumerOffsetCount"
+    )]
     Offsets(usize),
     #[error(
         "cannot store another offset: there are {0} offsets in lite topics, which is the limit. Delete \
@@ -73,12 +75,16 @@ pub enum LimitReached {
     )]
     ChildOffsets(usize),
     /// Too many consumer offsets are waiting to be proposed to the log.
-    #[error("cannot accept another offset now: {0} consumer offsets are waiting to be committed, which is the \
-         limit")]
+    #[error(
+        "cannot accept another offset now: {0} consumer offsets are waiting to be committed, which is the \
+         limit"
+    )]
     PendingOffsets(usize),
     /// Too many requests are waiting until their consumer offsets are in the log.
-    #[error("cannot accept the request now: {0} requests are waiting for consumer offsets to be stored, which \
-         is the limit")]
+    #[error(
+        "cannot accept the request now: {0} requests are waiting for consumer offsets to be stored, which \
+         is the limit"
+    )]
     OffsetRequests(usize),
     #[error("cannot lock another queue: there are {0} queue locks, which is the limit")]
     Locks(usize),
@@ -87,16 +93,22 @@ pub enum LimitReached {
     /// Too many consumer groups have connected members.
     #[error("cannot register another consumer group: {0} consumer groups are connected, which is the limit")]
     ConsumerGroups(usize),
-    #[error("cannot register the client: its consumer group or producer group has {0} clients, which is the \
-         limit")]
+    #[error(
+        "cannot register the client: its consumer group or producer group has {0} clients, which is the \
+         limit"
+    )]
     ClientsPerGroup(usize),
     /// Too many memberships of clients in producer and consumer groups, over all connections.
-    #[error("cannot register the client: all clients together have {0} memberships in consumer groups and \
-         producer groups, which is the limit")]
+    #[error(
+        "cannot register the client: all clients together have {0} memberships in consumer groups and \
+         producer groups, which is the limit"
+    )]
     Memberships(usize),
     /// The clients of one connection have joined too many groups.
-    #[error("cannot register the client: this connection has {0} memberships in consumer groups and producer \
-         groups, which is the limit")]
+    #[error(
+        "cannot register the client: this connection has {0} memberships in consumer groups and producer \
+         groups, which is the limit"
+    )]
     MembershipsPerConnection(usize),
     /// Too many half messages are waiting for a commit or rollback.
     #[error("cannot begin another transaction: {0} transactions are pending, which is the limit")]
@@ -108,19 +120,27 @@ pub enum LimitReached {
     )]
     WaitingBytes(&'static str, u8),
     /// Too many commits and rollbacks of transactions are waiting to be written to the log.
-    #[error("cannot end the transaction now: {0} commits and rollbacks of transactions are pending, which is \
-         the limit")]
+    #[error(
+        "cannot end the transaction now: {0} commits and rollbacks of transactions are pending, which is \
+         the limit"
+    )]
     PendingEnds(usize),
     /// The subscriptions of all consumer groups together take too much memory.
-    #[error("cannot register the subscription: the subscriptions of all consumer groups take {0} bytes, which \
-         is the limit")]
+    #[error(
+        "cannot register the subscription: the subscriptions of all consumer groups take {0} bytes, which \
+         is the limit"
+    )]
     SubscriptionBytes(usize),
-    #[error("cannot accept another pop request: {0} pop requests are waiting for messages, which is the limit")]
+    #[error(
+        "cannot accept another pop request: {0} pop requests are waiting for messages, which is the limit"
+    )]
     WaitingReceives(usize),
     #[error("cannot deliver more messages: {0} popped messages are not acknowledged, which is the limit")]
     InFlightMessages(usize),
-    #[error("cannot recall another message: {0} recalled messages have not reached their delivery time yet, \
-         which is the limit")]
+    #[error(
+        "cannot recall another message: {0} recalled messages have not reached their delivery time yet, \
+         which is the limit"
+    )]
     Recalls(usize),
     #[error(
         "cannot store another request mode: there are {0} request modes, which is the limit set by \
@@ -189,8 +209,10 @@ pub enum ChildError {
          raise the consumer group's lite.sub.client.quota"
     )]
     ClientQuota(usize),
-    #[error("cannot subscribe, because max_lite_subscriptions allows only {0} subscriptions for all clients \
-         together: unsubscribe from some lite topics, or raise that setting")]
+    #[error(
+        "cannot subscribe, because max_lite_subscriptions allows only {0} subscriptions for all clients \
+         together: unsubscribe from some lite topics, or raise that setting"
+    )]
     TooManySubscriptions(usize),
 }
 
@@ -216,7 +238,9 @@ pub enum Error {
     #[error("the outcome is unknown: {0}")]
     OutcomeUnknown(String),
     /// The term changed before the request was appended to the log. The request had no effect.
-    #[error("the request had no effect, because it was planned in Raft term {of}, but the current term is {now}")]
+    #[error(
+        "the request had no effect, because it was planned in Raft term {of}, but the current term is {now}"
+    )]
     TermChanged {
         /// The term in which the operation was planned.
         of: u64,

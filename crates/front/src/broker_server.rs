@@ -86,7 +86,9 @@ pub fn start(
     let acceptor = |listener| Acceptor::new(listener, process.connection_limit.clone());
     let mut acceptors = Vec::new();
     if config.vip {
-        match vip_address(address).and_then(|vip| listen(vip).with_context(|| format!("cannot listen on {vip}"))) {
+        match vip_address(address)
+            .and_then(|vip| listen(vip).with_context(|| format!("cannot listen on {vip}")))
+        {
             Ok(listener) => acceptors.push(acceptor(listener)),
             Err(error) => tracing::warn!(
                 event = "host-setup",

@@ -134,9 +134,10 @@ impl Migration<'_> {
         stored: &mut Vec<Fingerprint>,
         refusals: &mut Refusals,
     ) -> anyhow::Result<()> {
-        let new =
-            self.record.to.first().cloned().context("cannot carry messages over, because the record of the migration does not name a new \
-                 broker")?;
+        let new = self.record.to.first().cloned().context(
+            "cannot carry messages over, because the record of the migration does not name a new \
+                 broker",
+        )?;
         let is_delayed = batch.iter().any(|message| message.due_ms.is_some());
         let waits_on_raftmq = is_delayed && self.cluster.profile(&queue.broker_name).await?.is_raftmq();
         for near in batch.chunk_by(|one, next| one.offset / PULL_MESSAGES == next.offset / PULL_MESSAGES) {

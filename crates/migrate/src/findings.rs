@@ -60,8 +60,13 @@ impl Findings {
     pub(crate) fn counted<T>(&mut self, topic: &str, count: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
         match count {
             Err(error) if !error.is::<NoAnswer>() => {
-                self.unknown(topic, format!("the messages of {topic} cannot be counted: {error:#}; check that topic by other \
-                     means"));
+                self.unknown(
+                    topic,
+                    format!(
+                        "the messages of {topic} cannot be counted: {error:#}; check that topic by other \
+                     means"
+                    ),
+                );
                 Ok(None)
             }
             count => count.map(Some),

@@ -53,7 +53,11 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
     };
     let is_lower = |name| old.number(name).zip(new.number(name)).is_some_and(|(old, new)| new < old);
     let mut differ = |name: &str, effect: &str| {
-        let remedy = if new.settings.contains_key(name) { "make the two values equal" } else { "stop using that feature" };
+        let remedy = if new.settings.contains_key(name) {
+            "make the two values equal"
+        } else {
+            "stop using that feature"
+        };
         // Every group of RaftMQ has all features on, so its settings do not show which are in use.
         if old.is_raftmq() && !new.is_raftmq() && name != "aclEnable" {
             findings.note(format!("{}, so {effect}", both(name)));
@@ -65,7 +69,10 @@ fn compare_settings(old: &Profile, new: &Profile, findings: &mut Findings) {
         differ("maxMessageSize", "larger messages will be refused");
     }
     if new.timer_seconds_max() < old.timer_seconds_max() {
-        differ("timerMaxDelaySec", &format!("timers longer than {} s will not work", new.timer_seconds_max()));
+        differ(
+            "timerMaxDelaySec",
+            &format!("timers longer than {} s will not work", new.timer_seconds_max()),
+        );
     }
     if old.level_delays_ms().is_some_and(|old| new.level_delays_ms().is_none_or(|new| !new.starts_with(&old)))
     {
@@ -151,8 +158,10 @@ impl Migration<'_> {
             {
                 findings.differ(
                     "pop",
-                    format!("{broker} cannot serve the consumer groups that pop; switch these consumer \
-                         groups to pull mode"),
+                    format!(
+                        "{broker} cannot serve the consumer groups that pop; switch these consumer \
+                         groups to pull mode"
+                    ),
                 );
             }
         }
@@ -164,13 +173,17 @@ impl Migration<'_> {
             let answer = self.cluster.call(addr, command(request::GET_BROKER_CLUSTER_INFO, [])).await?;
             let info: ClusterInfo = body_of(addr, answer)?;
             for broker in self.record.to.iter().filter(|name| !info.broker_addr_table.contains_key(*name)) {
-                findings.refuse(format!("{broker} is not registered at {addr}; configure that broker with all name servers"));
+                findings.refuse(format!(
+                    "{broker} is not registered at {addr}; configure that broker with all name servers"
+                ));
             }
         }
         for broker in &self.record.from {
             let own = self.cluster.settings(broker).await?.remove("namesrvAddr").unwrap_or_default();
             if own.split_terminator(';').count() > self.cluster.name_servers.len() {
-                findings.note(format!("{broker} has the name servers {own}; list all of these name servers in --from"));
+                findings.note(format!(
+                    "{broker} has the name servers {own}; list all of these name servers in --from"
+                ));
             }
         }
         Ok(())
@@ -193,23 +206,30 @@ impl Migration<'_> {
                 ("consumeMessageOrderly", before.consume_message_orderly && !after.consume_message_orderly),
             ];
             for (setting, _) in losses.into_iter().filter(|(_, is_lost)| *is_lost) {
-                findings
-                    .differ(setting, format!("the consumer group {name} has {setting} on {old}, but not on {new}; turn it on \
-                         for the new broker too"));
+                findings.differ(
+                    setting,
+                    format!(
+                        "the consumer group {name} has {setting} on {old}, but not on {new}; turn it on \
+                         for the new broker too"
+                    ),
+                );
             }
             if let Some(parent) = before.attributes.get(BIND_TOPIC)
                 && after.attributes.get(BIND_TOPIC) != Some(parent)
             {
-                let text = format!("the consumer group {name} is bound to {parent} on {old}, but not on {new}; bind it \
-                     on the new broker too");
+                let text = format!(
+                    "the consumer group {name} is bound to {parent} on {old}, but not on {new}; bind it \
+                     on the new broker too"
+                );
                 findings.differ(BIND_TOPIC, text);
             }
             if before.retry_max_times != after.retry_max_times
                 || before.group_retry_policy != after.group_retry_policy
             {
-                findings
-                    .note(format!("{name} keeps its settings for retries on {new}, although they differ from its \
-                         settings on {old}"));
+                findings.note(format!(
+                    "{name} keeps its settings for retries on {new}, although they differ from its \
+                         settings on {old}"
+                ));
             }
         }
         Ok(())
@@ -285,8 +305,10 @@ impl Migration<'_> {
                 );
                 findings.differ("lite-topics", text);
                 if present.is_some_and(|present| !is_parent(present)) {
-                    let text = format!("{name} has no lite topics on {broker}; set message.type=LITE for the topic on \
-                         that broker");
+                    let text = format!(
+                        "{name} has no lite topics on {broker}; set message.type=LITE for the topic on \
+                         that broker"
+                    );
                     findings.differ("message.type", text);
                 }
             }
@@ -338,8 +360,10 @@ impl Migration<'_> {
         ];
         for (setting, needed) in needs {
             if let Some(limit) = new.number(setting).filter(|limit| *limit < needed as i64) {
-                findings.refuse(format!("{setting} is {limit} on {broker}, which is too low for the migration; raise it to \
-                     at least {needed}"));
+                findings.refuse(format!(
+                    "{setting} is {limit} on {broker}, which is too low for the migration; raise it to \
+                     at least {needed}"
+                ));
             }
         }
         Ok(())

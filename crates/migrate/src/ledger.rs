@@ -64,7 +64,11 @@ impl Ledger {
                 return Ok(ledger);
             };
             let (entries, rest) = bytes.as_chunks();
-            ensure!(rest.is_empty(), "{} is corrupt: to carry the messages that it lists over again, empty this file", path.display());
+            ensure!(
+                rest.is_empty(),
+                "{} is corrupt: to carry the messages that it lists over again, empty this file",
+                path.display()
+            );
             ledger.carried.extend(entries.iter().map(|entry| Fingerprint(u128::from_be_bytes(*entry))));
             ledger.files += 1;
         }

@@ -128,7 +128,11 @@ impl Migration<'_> {
         } else {
             (&self.record.from, &self.record.to)
         };
-        let copies = if self.ledger.carried.is_empty() { "" } else { " Messages that were carried over arrive twice." };
+        let copies = if self.ledger.carried.is_empty() {
+            ""
+        } else {
+            " Messages that were carried over arrive twice."
+        };
         Ok(format!(
             "Producers return to {}, and consumers read what {} has stored.{copies}",
             listed(old),

@@ -73,7 +73,10 @@ pub(crate) struct Pending {
 impl Pending {
     /// Lists a delayed message, unless it is a timer's copy from a later round.
     fn list(&mut self, queue: &MessageQueue, record: &RecordView<'_>, due_ms: i64) -> anyhow::Result<()> {
-        ensure!(self.copies.len() < LISTED_MESSAGES_MAX, "cannot list the waiting messages, because there are more than {LISTED_MESSAGES_MAX}");
+        ensure!(
+            self.copies.len() < LISTED_MESSAGES_MAX,
+            "cannot list the waiting messages, because there are more than {LISTED_MESSAGES_MAX}"
+        );
         let content = Fingerprint::of(&queue.broker_name, record);
         let round = record.property(TIMER_ROLL_TIMES).and_then(|text| text.parse().ok()).unwrap_or(0);
         let copies = self.copies.entry((content, round)).or_default();
@@ -99,7 +102,10 @@ impl Pending {
     }
 
     fn add_pop(&mut self, record: &RecordView<'_>) -> anyhow::Result<()> {
-        ensure!(self.pops.len() < LISTED_MESSAGES_MAX, "cannot list the popped messages, because there are more than {LISTED_MESSAGES_MAX}");
+        ensure!(
+            self.pops.len() < LISTED_MESSAGES_MAX,
+            "cannot list the popped messages, because there are more than {LISTED_MESSAGES_MAX}"
+        );
         self.pops.add(record)
     }
 }

@@ -70,8 +70,11 @@ impl Migration<'_> {
                      --namesrv and a --broker-name that no old broker has. Or name the new broker with \
                      --to"
             ),
-            _ => bail!("cannot tell which broker group to move to, because {} are RaftMQ broker groups: choose \
-                 the new one with --to", listed(&groups)),
+            _ => bail!(
+                "cannot tell which broker group to move to, because {} are RaftMQ broker groups: choose \
+                 the new one with --to",
+                listed(&groups)
+            ),
         }
     }
 
@@ -79,7 +82,10 @@ impl Migration<'_> {
     pub(crate) async fn add_topics(&mut self) -> anyhow::Result<()> {
         let mut topics = self.application_topics();
         if let Some(unknown) = self.options.topics.difference(&topics).next() {
-            bail!("cannot migrate {unknown}, because it is not an application's topic on {}", listed(&self.record.from));
+            bail!(
+                "cannot migrate {unknown}, because it is not an application's topic on {}",
+                listed(&self.record.from)
+            );
         }
         topics.retain(|name| {
             !self.record.topics.contains_key(name)

@@ -29,8 +29,11 @@ const HIDING_SETTINGS: [(&str, &str); 5] = [
         "does not report whether its due timers are delivered; check that delayed messages arrive on \
              time",
     ),
-    ("enableLmq", "may have light queues, which cannot be listed; check that the consumers of light queues have \
-         read everything"),
+    (
+        "enableLmq",
+        "may have light queues, which cannot be listed; check that the consumers of light queues have \
+         read everything",
+    ),
     ("messageStorePlugIn", "may keep messages in a plug-in; check that nobody needs these messages"),
 ];
 

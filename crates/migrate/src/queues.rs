@@ -35,7 +35,10 @@ pub(crate) fn length(offsets: Range<i64>) -> u64 {
 impl Cluster {
     /// Returns the ends of the first `count` queues of a topic, and of others that the broker lists.
     pub(crate) async fn ends(&self, broker: &str, topic: &str, count: i32) -> anyhow::Result<Ends> {
-        ensure!(count <= QUEUES_MAX, "cannot read the offsets, because {topic} has {count} queues on {broker}, which is too many");
+        ensure!(
+            count <= QUEUES_MAX,
+            "cannot read the offsets, because {topic} has {count} queues on {broker}, which is too many"
+        );
         let request = command(request::GET_TOPIC_STATS_INFO, [("topic", topic)]);
         let stats: TopicStatsTable = match self.call_broker(broker, request).await? {
             answer if answer.code == response::TOPIC_NOT_EXIST => TopicStatsTable::default(),
@@ -86,7 +89,10 @@ impl Cluster {
         let ask = async |code| {
             let fields = [("topic", &*queue.topic), ("queueId", &queue.queue_id.to_string())];
             let answer = self.tell(&queue.broker_name, command(code, fields)).await?;
-            answer.ext.get_i64("offset")?.with_context(|| format!("{} does not report the offset of a queue", queue.broker_name))
+            answer
+                .ext
+                .get_i64("offset")?
+                .with_context(|| format!("{} does not report the offset of a queue", queue.broker_name))
         };
         let max_offset = ask(request::GET_MAX_OFFSET).await?;
         let min_offset = if max_offset > 0 { ask(request::GET_MIN_OFFSET).await?.max(0) } else { 0 };
@@ -151,7 +157,9 @@ impl Cluster {
                     visit(&record?)?;
                 }
             }
-            offsets.start = next.with_context(|| format!("cannot read a queue, because {broker} has no offset {} in that queue", offsets.start))?;
+            offsets.start = next.with_context(|| {
+                format!("cannot read a queue, because {broker} has no offset {} in that queue", offsets.start)
+            })?;
         }
         Ok(())
     }

@@ -96,7 +96,9 @@ impl Migration<'_> {
             if idle.is_empty() {
                 account.findings.note(text);
             } else {
-                account.findings.unknown(topic, format!("{text}; check that these messages are not for {idle}"));
+                account
+                    .findings
+                    .unknown(topic, format!("{text}; check that these messages are not for {idle}"));
             }
         }
         Ok(account)
@@ -173,8 +175,10 @@ impl Migration<'_> {
         }
         const UNDISPATCHED: &str = "dispatchBehindBytes";
         if !old.is_raftmq() && !old.counter(UNDISPATCHED).is_ok_and(|bytes| bytes == 0) {
-            let text = format!("{broker} has messages that are not in a queue yet; if this does not change, read the \
-                 log of that broker");
+            let text = format!(
+                "{broker} has messages that are not in a queue yet; if this does not change, read the \
+                 log of that broker"
+            );
             findings.unknown(UNDISPATCHED, text);
         }
         self.topics.insert(broker.to_owned(), self.cluster.topics(broker).await?);
@@ -321,7 +325,9 @@ impl Migration<'_> {
             } else if is_busy {
                 findings.wait_for_delayed(text);
             } else {
-                findings.wait(format!("{text}; if this consumer group is no longer used, add --ignore-group {group}"));
+                findings.wait(format!(
+                    "{text}; if this consumer group is no longer used, add --ignore-group {group}"
+                ));
             }
             sum += backlog;
         }
@@ -379,8 +385,10 @@ impl Migration<'_> {
             }
             TopicKind::DiscardedTransactions => findings.unknown(
                 name,
-                format!("{has} transactions that were given up; if your application has committed any of \
-                     them, send their messages again"),
+                format!(
+                    "{has} transactions that were given up; if your application has committed any of \
+                     them, send their messages again"
+                ),
             ),
             TopicKind::Retries if group_of_retry_topic(name).is_some_and(is_ignored) => {
                 findings.note(format!("{has} retries, which are ignored"));
@@ -470,7 +478,8 @@ impl Migration<'_> {
         }
         let not_due = format!("{broker} has delayed messages or retries that are not due");
         if self.record.is_undone && delayed > 0 {
-            findings.unknown("delayed", not_due + "; check that these messages are for that broker's own topics");
+            findings
+                .unknown("delayed", not_due + "; check that these messages are for that broker's own topics");
         } else if pending.is_of_raftmq && !self.lists_messages() && delayed > 0 {
             findings.wait_for_delayed(
                 not_due + "; `raftmq delay list` shows them, and `finish --carry` copies them",
@@ -489,7 +498,8 @@ impl Migration<'_> {
                 pending.unlisted
             ));
         } else if delayed > 0 {
-            let last = last_due_ms.map(|ms| format!(", and the last one is due in {} s", self.seconds_until(ms)));
+            let last =
+                last_due_ms.map(|ms| format!(", and the last one is due in {} s", self.seconds_until(ms)));
             let last = last.unwrap_or_default();
             findings.wait_for_delayed(format!("{not_due}{last}; `finish --carry` copies them"));
         }

@@ -30,7 +30,8 @@ impl Migration<'_> {
         }
         let mut outcome = Ok(());
         for name in topics {
-            outcome = self.switch_topic(name).await.with_context(|| format!("cannot switch the topic {name}"));
+            outcome =
+                self.switch_topic(name).await.with_context(|| format!("cannot switch the topic {name}"));
             if outcome.is_err() {
                 break;
             }

@@ -384,7 +384,8 @@ fn decode_registration_body(
     }
     let crc = crc32fast::hash(&request.body) & 0x7FFF_FFFF;
     if header.body_crc32 != 0 && header.body_crc32.cast_unsigned() != crc {
-        let remark = format!("the body is corrupt: its CRC-32 is {crc}, but the header says {}", header.body_crc32);
+        let remark =
+            format!("the body is corrupt: its CRC-32 is {crc}, but the header says {}", header.body_crc32);
         return refuse(response::SYSTEM_ERROR, remark);
     }
     if request.body.is_empty() {

@@ -287,9 +287,9 @@ impl Server {
         // All such callers count as one holder, so that they take nothing from a user at the same address.
         let holder = if is_stranger { std::net::Ipv4Addr::UNSPECIFIED.into() } else { peer.ip() };
         let claim = self.input_bytes.try_claim(holder, whole, !is_stranger);
-        claim
-            .map(Some)
-            .ok_or_else(|| format!("not enough memory for a frame of {whole} bytes while other frames are being read"))
+        claim.map(Some).ok_or_else(|| {
+            format!("not enough memory for a frame of {whole} bytes while other frames are being read")
+        })
     }
 
     /// Sends the buffered responses, unless the peer's address leaves too many others unread.
@@ -299,8 +299,11 @@ impl Server {
         peer: SocketAddr,
         output: &mut BytesMut,
     ) -> Result<(), String> {
-        let claim =
-            || self.output_bytes.try_claim(peer.ip(), output.len(), true).ok_or("not enough memory for responses");
+        let claim = || {
+            self.output_bytes
+                .try_claim(peer.ip(), output.len(), true)
+                .ok_or("not enough memory for responses")
+        };
         let _claim = (output.len() > SMALL_FRAME_BYTES).then(claim).transpose()?;
         write(stream, output).await
     }

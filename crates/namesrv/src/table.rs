@@ -56,8 +56,10 @@ pub(crate) enum TableError {
     NegativeId(i64),
     #[error("broker {broker} belongs to cluster {expected}, not to {found}")]
     Cluster { broker: String, expected: String, found: String },
-    #[error("{addr} says it leads {broker} in term {found}, but that broker group already had a leader in \
-         term {known}")]
+    #[error(
+        "{addr} says it leads {broker} in term {found}, but that broker group already had a leader in \
+         term {known}"
+    )]
     StaleTerm { addr: String, broker: String, found: i64, known: i64 },
     #[error("{addr} has already sent a newer registration for {broker}")]
     Stale { addr: String, broker: String },

@@ -255,7 +255,9 @@ impl TlsFiles {
         match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => Ok([read(&self.ca)?, read(certificate)?, read(key)?]),
             (None, None) => Ok([read(&self.ca)?, Vec::new(), Vec::new()]),
-            _ => Err(TlsError("a certificate and its key are needed together: specify both files".to_owned())),
+            _ => {
+                Err(TlsError("a certificate and its key are needed together: specify both files".to_owned()))
+            }
         }
     }
 }
@@ -325,7 +327,9 @@ impl Loaded {
             (Some(client_auth), Some((path, _)), Some(identity)) => {
                 Some(builder.incoming(identity, client_auth).map_err(|error| unusable(path, &error))?)
             }
-            _ => return Err(TlsError("a node needs a certificate and its key: specify both files".to_owned())),
+            _ => {
+                return Err(TlsError("a node needs a certificate and its key: specify both files".to_owned()));
+            }
         };
         Ok(Self { contents, outgoing: Arc::new(outgoing), incoming })
     }

@@ -144,7 +144,9 @@ async fn finish_start(store: &Arc<Store>, world: &World) -> Result<(), StoreErro
         let finishing = store.clone();
         let finished = world.threads.run(move || finishing.finish_start());
         async {
-            finished.await.unwrap_or_else(|| Err(StoreError::Stopped("the start of the store could not be finished".into())))
+            finished.await.unwrap_or_else(|| {
+                Err(StoreError::Stopped("the start of the store could not be finished".into()))
+            })
         }
     };
     retry_after_repair(store, finish_on_thread).await

@@ -73,7 +73,9 @@ impl Group {
         let remaining_voters: BTreeSet<_> =
             voters.iter().copied().filter(|id| !loses_vote(node_of(*id))).collect();
         if remaining_voters.is_empty() {
-            return Err(ProposeError::Refused("cannot make this change, because the broker group would have no voter left".to_owned()));
+            return Err(ProposeError::Refused(
+                "cannot make this change, because the broker group would have no voter left".to_owned(),
+            ));
         }
         let has_vote = |node| voters.iter().any(|id| node_of(*id) == node);
         let removes_voter = new_roles.iter().any(|(node, _)| has_vote(*node) && loses_vote(*node));

@@ -52,8 +52,11 @@ impl ChangeProposer {
         }
         let addresses = self.peer_registry.member_infos();
         let behind = addresses.values().filter(|member| member.max_feature_level < needed);
-        let behind: Vec<_> =
-            behind.map(|member| format!("node {} supports only feature level {}", member.id, member.max_feature_level)).collect();
+        let behind: Vec<_> = behind
+            .map(|member| {
+                format!("node {} supports only feature level {}", member.id, member.max_feature_level)
+            })
+            .collect();
         let cause = match (behind.is_empty(), level) {
             (true, FIRST_LEVEL) => LowLevelCause::NotReported,
             (true, _) => LowLevelCause::UpgradeNotFinished,

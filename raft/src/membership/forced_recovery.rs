@@ -45,9 +45,12 @@ impl ForcedRecovery {
             StoreError::Illegal(format!("this directory cannot continue as a new broker group: {what}"))
         };
         let member_identity = Arc::new(MemberIdentity::open(store.clone(), node, &world.random)?);
-        let group = member_identity.group().ok_or_else(|| unusable("the directory does not belong to a broker group"))?;
+        let group = member_identity
+            .group()
+            .ok_or_else(|| unusable("the directory does not belong to a broker group"))?;
         let last_entry = store.log().last().ok_or_else(|| unusable("the log is empty"))?;
-        let members = LogMembers::find_latest(&store)?.ok_or_else(|| unusable("the log contains no list of members"))?;
+        let members = LogMembers::find_latest(&store)?
+            .ok_or_else(|| unusable("the log contains no list of members"))?;
         let membership = members.membership;
         Ok(Self { store, member_identity, group, membership, last_entry, first_change: None })
     }

@@ -364,7 +364,10 @@ impl GroupDiscovery {
         &self,
         act: impl FnOnce() -> Result<(), StoreError> + Send + 'static,
     ) -> Result<(), StoreError> {
-        self.threads.run(act).await.unwrap_or_else(|| Err(StoreError::Stopped("the member is stopping".into())))
+        self.threads
+            .run(act)
+            .await
+            .unwrap_or_else(|| Err(StoreError::Stopped("the member is stopping".into())))
     }
 
     /// Queries nodes until this directory has joined a group. Returns the reason if it has to change its Raft id first.

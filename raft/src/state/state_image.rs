@@ -152,7 +152,10 @@ impl StateImage {
     /// Decodes the state in a snapshot.
     pub(crate) fn from_snapshot(snapshot: &SegmentSnapshot) -> Result<Self, StoreError> {
         let image: Self = record_file::decode_record(snapshot.state()).map_err(|e| {
-            StoreError::Illegal(format!("cannot read the state before physical offset {}: {e}", snapshot.start()))
+            StoreError::Illegal(format!(
+                "cannot read the state before physical offset {}: {e}",
+                snapshot.start()
+            ))
         })?;
         let applied = image.applied.map(|(term, index)| EntryId { term, index });
         if applied != Some(snapshot.last_entry()) {

@@ -261,7 +261,9 @@ impl AppliedState {
         if last.is_none_or(|last| last.index < next.index && last.term <= next.term) {
             return Ok(());
         }
-        Err(StoreError::Divergence(format!("entry {next:?} cannot be applied, because it does not follow entry {last:?}")))
+        Err(StoreError::Divergence(format!(
+            "entry {next:?} cannot be applied, because it does not follow entry {last:?}"
+        )))
     }
 
     fn apply(&self, entry: &Entry) -> Result<Outcomes, io::Error> {

@@ -145,7 +145,9 @@ impl Table for Members {
             MembersCommand::Put(member) => drop(state.members.insert(member.id, member)),
             MembersCommand::RaiseLevel(level) if level < state.level => {
                 let before = state.level;
-                return Err(StoreError::Divergence(format!("cannot go back to feature level {level} from level {before}")));
+                return Err(StoreError::Divergence(format!(
+                    "cannot go back to feature level {level} from level {before}"
+                )));
             }
             MembersCommand::RaiseLevel(level) => {
                 match too_old_reason(self.node_id, self.max_feature_level, level) {

@@ -123,7 +123,9 @@ impl SegmentSnapshot {
         let version = bytes.get_u32_le();
         if !(VERSION..=VERSION_WITH_CHILDREN).contains(&version) {
             let newest = VERSION_WITH_CHILDREN;
-            return Err(wrong(&format!("it has layout {version}, but this release reads up to layout {newest}")));
+            return Err(wrong(&format!(
+                "it has layout {version}, but this release reads up to layout {newest}"
+            )));
         }
         let [end, term, index, at] = std::array::from_fn(|_| bytes.get_u64_le());
         let chain =

@@ -187,7 +187,12 @@ impl Journal {
 
     fn corrupt(&self, position: u64) -> StoreError {
         let (path, position) = self.files.path_at(position);
-        StoreError::Corrupt { path, position, physical_offset: 0, what: "there is no intact record at this position".into() }
+        StoreError::Corrupt {
+            path,
+            position,
+            physical_offset: 0,
+            what: "there is no intact record at this position".into(),
+        }
     }
 
     /// Flushes if more than `bytes` are in memory. They stay there while the disk is full.

@@ -128,7 +128,10 @@ impl fmt::Display for FrameError {
             }
             Self::Magic(found) => write!(f, "no frame header: magic and version are {found:02x?}"),
             Self::HeaderChecksum { stored, computed } => {
-                write!(f, "frame header checksum is {stored:08x}, but the computed checksum is {computed:08x}")
+                write!(
+                    f,
+                    "frame header checksum is {stored:08x}, but the computed checksum is {computed:08x}"
+                )
             }
             Self::Kind(kind) => write!(f, "unknown frame kind {kind}"),
             Self::Reserved => write!(f, "a reserved byte of the frame header is not zero"),

@@ -115,7 +115,8 @@ impl<'a> LogCursor<'a> {
         if chained && follows {
             return Ok(());
         }
-        let what = format!("entry {id:?} does not follow entry {:?} with checksum {:08x?}", self.last, self.chain);
+        let what =
+            format!("entry {id:?} does not follow entry {:?} with checksum {:08x?}", self.last, self.chain);
         Err(self.log.segments.segment_at(self.at)?.corruption_error(self.at, what))
     }
 
@@ -144,7 +145,9 @@ fn frame_at(log: &CommitLog, physical_offset: u64) -> Result<Option<(LogFrame, u
         let (len, claimed_offset) = (header.frame_len(), header.physical_offset);
         return Err(segment.corruption_error(
             physical_offset,
-            format!("a frame of {len} bytes does not fit here: its header has physical offset {claimed_offset}"),
+            format!(
+                "a frame of {len} bytes does not fit here: its header has physical offset {claimed_offset}"
+            ),
         ));
     }
     let bytes = LogSlice::new(segment, physical_offset, header.frame_len());

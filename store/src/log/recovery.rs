@@ -198,7 +198,9 @@ impl FrameCheck {
             decode_frame(bytes).map_err(|e| FrameDefect::Torn(e.to_string()))?;
         if header.physical_offset != self.at {
             let at = header.physical_offset;
-            return Err(FrameDefect::Torn(format!("a frame has the wrong physical offset {at} in its header")));
+            return Err(FrameDefect::Torn(format!(
+                "a frame has the wrong physical offset {at} in its header"
+            )));
         }
         if let Some(expected) = self.chain.filter(|chain| *chain != header.chain) {
             let found = header.chain;
@@ -234,7 +236,10 @@ impl FrameCheck {
     fn check_entry(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<(), String> {
         let FrameHeader { term, index, .. } = *header;
         if self.last.is_some_and(|l| l.index.checked_add(1) != Some(index) || term < l.term) {
-            return Err(format!("entry {index} of term {term} does not follow the previous entry, {:?}", self.last));
+            return Err(format!(
+                "entry {index} of term {term} does not follow the previous entry, {:?}",
+                self.last
+            ));
         }
         let mut records = 0;
         if header.kind == FrameKind::Messages {

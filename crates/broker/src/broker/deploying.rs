@@ -120,8 +120,10 @@ impl<C: Connection> Broker<C> {
                  stop them, or reset the offsets instead"
             )
         } else if let Some(base) = base.filter(|base| state.offsets.has_begun(base, name)) {
-            format!("cannot delete the offsets, because {group} is a lane of {base}, which reads {name}: \
-                 delete the offsets of {base} first")
+            format!(
+                "cannot delete the offsets, because {group} is a lane of {base}, which reads {name}: \
+                 delete the offsets of {base} first"
+            )
         } else {
             return Box::pin(self.resets.delete_offsets(group, topic)).await;
         };

@@ -114,8 +114,10 @@ pub enum FilterError {
     TooLong(usize),
     #[error("the expression has {0} operations, but the limit is {SQL_EXPRESSION_OPERATIONS_MAX}")]
     TooManyOperations(usize),
-    #[error("the expressions of the consumer group together have more than {SQL_OPERATIONS_PER_GROUP_MAX} \
-         operations")]
+    #[error(
+        "the expressions of the consumer group together have more than {SQL_OPERATIONS_PER_GROUP_MAX} \
+         operations"
+    )]
     TooManyOperationsOfGroup,
     #[error("unknown expression type {0}")]
     UnknownType(String),

@@ -80,7 +80,10 @@ pub(super) const TOPIC_ATTRIBUTES: &[Attribute] = &[
         AllowedValues::Time("a number of hours (1 or more), or -1 for the broker's retention time"),
     ),
     Attribute::number(DEDUP_WINDOW_MS, 0, u32::MAX as i64),
-    Attribute::changeable(RETENTION_MS, AllowedValues::Time("a number of milliseconds (1 or more), or -1 for no limit")),
+    Attribute::changeable(
+        RETENTION_MS,
+        AllowedValues::Time("a number of milliseconds (1 or more), or -1 for no limit"),
+    ),
     Attribute::number(lite_attributes::EXPIRATION, -1, 43_200),
 ];
 

@@ -58,8 +58,10 @@ impl LaneChecks {
                 .iter()
                 .any(|key| after.attributes.contains_key(*key))
             {
-                true => refusal(format!("cannot change lane settings, because {name} is not a lane. To make a lane, give its \
-                     base consumer group when you create it")),
+                true => refusal(format!(
+                    "cannot change lane settings, because {name} is not a lane. To make a lane, give its \
+                     base consumer group when you create it"
+                )),
                 false => Ok(()),
             };
         };
@@ -99,15 +101,22 @@ impl LaneChecks {
             ));
         };
         if let Some(other) = settings.lane() {
-            return refusal(format!("cannot create the lane, because {base} is a lane itself: use its base consumer group {}", other.base));
+            return refusal(format!(
+                "cannot create the lane, because {base} is a lane itself: use its base consumer group {}",
+                other.base
+            ));
         }
         if settings.consume_message_orderly || settings.lite().is_some() {
-            return refusal(format!("cannot create the lane, because {base} is orderly, and a lane would break the order of \
-                 messages with the same key"));
+            return refusal(format!(
+                "cannot create the lane, because {base} is orderly, and a lane would break the order of \
+                 messages with the same key"
+            ));
         }
         if state.lanes.family_of(base).is_some_and(|family| family.lanes().count() >= LANES_PER_BASE_MAX) {
-            return refusal(format!("cannot create the lane, because {base} has {LANES_PER_BASE_MAX} lanes already: end one \
-                 of them first"));
+            return refusal(format!(
+                "cannot create the lane, because {base} has {LANES_PER_BASE_MAX} lanes already: end one \
+                 of them first"
+            ));
         }
         Ok(())
     }
@@ -177,7 +186,9 @@ pub(super) async fn check_deletion(
             .as_ref()
             .and_then(|family| family.lanes().find(|lane| family.end_of(lane).is_none()))
         {
-            Some(lane) => refusal(format!("cannot delete the consumer group, because {name} has the lane {lane}: end that lane first")),
+            Some(lane) => refusal(format!(
+                "cannot delete the consumer group, because {name} has the lane {lane}: end that lane first"
+            )),
             None => Ok(()),
         };
     };

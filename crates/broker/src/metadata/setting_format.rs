@@ -72,9 +72,10 @@ impl Format {
                     ms => (ms, "a number of hours, or a time like 90s, 30m, 7d"),
                 }
             }
-            Self::HoursOfDay => {
-                (number(text, 0..=23).ok(), "hours of the day in UTC like 04 or 04;16, or an empty value for all hours")
-            }
+            Self::HoursOfDay => (
+                number(text, 0..=23).ok(),
+                "hours of the day in UTC like 04 or 04;16, or an empty value for all hours",
+            ),
         };
         value.ok_or_else(|| expected.to_owned())
     }

@@ -200,8 +200,11 @@ impl TopicRegistry {
         }
         let topics = &self.replica.state().topics;
         if !topics.has(&topic.name) && self.replica.store().children().get(&topic.name, 0).is_some() {
-            let why = format!("cannot create the topic, because {} is a light queue: delete the light queue, or choose \
-                 another name", topic.name);
+            let why = format!(
+                "cannot create the topic, because {} is a light queue: delete the light queue, or choose \
+                 another name",
+                topic.name
+            );
             return Err(Error::ChangeRejected(why));
         }
         let bytes = topics.registration_bytes();

@@ -344,7 +344,8 @@ impl ArchiveSearch {
 
     /// Returns the cause and the remedy, if further archived messages may match.
     pub fn gap(&self) -> Option<String> {
-        let partial = "only a part of the archive was searched: search in one topic and in a shorter time range";
+        let partial =
+            "only a part of the archive was searched: search in one topic and in a shorter time range";
         self.failure.clone().or_else(|| self.is_partial.then(|| partial.to_owned()))
     }
 

@@ -196,7 +196,9 @@ impl GroupContext {
         }
         let wait_ms = oldest_wait.as_millis();
         let limit = limit.as_millis();
-        Err(Refusal::busy(format!("a message waits for {wait_ms} ms to be stored, and the limit is {limit} ms")))
+        Err(Refusal::busy(format!(
+            "a message waits for {wait_ms} ms to be stored, and the limit is {limit} ms"
+        )))
     }
 
     /// Adds the cause of the overload to the refusal of a send, and records it for logs and statistics.

@@ -353,7 +353,10 @@ impl UserTurn<'_> {
         context.close_revoked_connections();
         match outcomes.first::<Users>() {
             Some(true) => Ok(()),
-            _ => Err(Error::ChangeRejected("the users were changed by another request at the same time: try again".to_owned()).into()),
+            _ => Err(Error::ChangeRejected(
+                "the users were changed by another request at the same time: try again".to_owned(),
+            )
+            .into()),
         }
     }
 }

@@ -40,9 +40,10 @@ impl Caller {
                 caller.principal = Some(principal);
                 Ok(caller)
             }
-            Err(_) if directory.version() == 0 => {
-                Err(Failure::new(Code::InternalServerError, "this broker cannot check logins, because it has no users yet"))
-            }
+            Err(_) if directory.version() == 0 => Err(Failure::new(
+                Code::InternalServerError,
+                "this broker cannot check logins, because it has no users yet",
+            )),
             Err(denial) => Err(caller.deny(call, &denial)),
         }
     }

@@ -143,12 +143,15 @@ impl Call {
         &self,
         queue: &'a Option<pb::MessageQueue>,
     ) -> Result<&'a pb::MessageQueue, Failure> {
-        let queue =
-            queue.as_ref().ok_or_else(|| Failure::new(Code::BadRequest, "the request does not specify a queue"))?;
+        let queue = queue
+            .as_ref()
+            .ok_or_else(|| Failure::new(Code::BadRequest, "the request does not specify a queue"))?;
         let own_name = &self.context.config.broker_name;
         if queue.broker.as_ref().is_some_and(|broker| !broker.name.is_empty() && broker.name != *own_name) {
-            let reason = format!("the queue does not belong to {own_name}: send the request to the endpoints that the \
-                 route lists for this queue");
+            let reason = format!(
+                "the queue does not belong to {own_name}: send the request to the endpoints that the \
+                 route lists for this queue"
+            );
             return Err(Failure::new(Code::BadRequest, reason));
         }
         if self.context.replica.is_light_queue(raftmq_grpc::name_of(&queue.topic)) {

@@ -270,7 +270,10 @@ impl ForwardedCalls {
 
     fn decode(&self, body: Bytes) -> Result<(Call, Method, Option<u64>, Request), Failure> {
         let unknown = || {
-            Failure::new(Code::InternalServerError, "the leader does not support this call: upgrade all members")
+            Failure::new(
+                Code::InternalServerError,
+                "the leader does not support this call: upgrade all members",
+            )
         };
         let forwarded = ForwardedCall::decode(body).map_err(|_| unknown())?;
         let method = Method::from_name(&forwarded.method)

@@ -39,7 +39,8 @@ impl InputMeter {
         let held = claim.account().held(Budget::Input) + bytes;
         let limit = self.process.limits.input_bytes / 2;
         if held > limit {
-            let reason = format!("{held} bytes of requests are waiting for an answer, and the limit is {limit}");
+            let reason =
+                format!("{held} bytes of requests are waiting for an answer, and the limit is {limit}");
             return Err(RpcStatus::resource_exhausted(reason));
         }
         let admitted = claim.account().admit(Budget::Input, bytes);

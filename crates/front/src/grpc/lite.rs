@@ -42,8 +42,9 @@ pub(super) async fn sync_subscription(call: &Call, request: &pb::SyncLiteSubscri
 
 /// Returns `None` if the group stays at its offset.
 fn position_of(position: Position) -> Result<Option<ChildPosition>, Failure> {
-    let illegal =
-        || Failure::new(Code::IllegalOffset, "an offset option must be LAST, MIN, MAX or a number of 0 or more");
+    let illegal = || {
+        Failure::new(Code::IllegalOffset, "an offset option must be LAST, MIN, MAX or a number of 0 or more")
+    };
     let count = |number: i64| u64::try_from(number).map_err(|_| illegal());
     Ok(match position {
         Position::Policy(policy) => match Policy::try_from(policy).map_err(|_| illegal())? {

@@ -66,7 +66,8 @@ pub(super) async fn check_and_delegate(
         Ok(Some(status)) if status.code() == Code::Ok => Ok(true),
         Ok(Some(status)) => Err(status.into()),
         _ => {
-            let reason = format!("cannot subscribe, because {} does not answer: subscribe again", first.broker_name);
+            let reason =
+                format!("cannot subscribe, because {} does not answer: subscribe again", first.broker_name);
             Err(Failure::new(Code::InternalServerError, reason))
         }
     }

@@ -102,7 +102,9 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
         PullAction::OffsetMoved => {
             pb::Status::new(Code::IllegalOffset, format!("continue at offset {}", result.next_offset))
         }
-        PullAction::RetryLater => pb::Status::new(Code::TooManyRequests, "too many pulls are waiting for messages"),
+        PullAction::RetryLater => {
+            pb::Status::new(Code::TooManyRequests, "too many pulls are waiting for messages")
+        }
     };
     match result.records.iter().map(|slice| slice.len() as u64).sum() {
         0 => call.context.stats.count_missed_get(),

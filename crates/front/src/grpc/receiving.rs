@@ -143,8 +143,8 @@ fn receipt_of(
 ) -> Result<(PopQueue, Receipt), Failure> {
     let handle =
         ReceiptHandle::parse(handle).filter(|handle| handle.broker_name == call.context.config.broker_name);
-    let ReceiptHandle { is_retry, queue_id, offset, popped_ms, .. } =
-        handle.ok_or_else(|| invalid_handle("the receipt handle does not belong to a message from this broker"))?;
+    let ReceiptHandle { is_retry, queue_id, offset, popped_ms, .. } = handle
+        .ok_or_else(|| invalid_handle("the receipt handle does not belong to a message from this broker"))?;
     let group = name_of(group);
     let topic = name_of(topic);
     call.context.state.topics.existing_topic(topic)?;

@@ -229,7 +229,10 @@ impl Service {
         let claim_wait = || call.outlet.account.try_claim(Budget::GrpcCalls, 1).ok();
         let caller =
             self.connection.login_pauses.attempt(name, claim_wait, login).await.ok_or_else(|| {
-                Failure::new(Code::TooManyRequests, "too many logins with this user name have failed: check the user's secret")
+                Failure::new(
+                    Code::TooManyRequests,
+                    "too many logins with this user name have failed: check the user's secret",
+                )
             })??;
         call.outlet = self.connection.outlet(holder_of(&self.home, &call.metadata, call.peer));
         Ok(caller)

@@ -372,9 +372,9 @@ impl NameServer<'_> {
             RegistrationPath::Direct(connection) => {
                 call_over_connection(connection, request, deadline_in(NAME_SERVER_TIMEOUT)).await
             }
-            RegistrationPath::Forwarded(_) => {
-                Err(PeerError::Body("only a full registration can be forwarded through another member".into()))
-            }
+            RegistrationPath::Forwarded(_) => Err(PeerError::Body(
+                "only a full registration can be forwarded through another member".into(),
+            )),
         }
     }
 

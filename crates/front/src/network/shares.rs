@@ -128,8 +128,10 @@ impl Shares {
 
 /// A holder has no share of a budget left.
 #[derive(Debug, thiserror::Error)]
-#[error("this user or address has used up its share of {budget}: it holds {held}, and {used} of {limit} are \
-     in use in total: try again later")]
+#[error(
+    "this user or address has used up its share of {budget}: it holds {held}, and {used} of {limit} are \
+     in use in total: try again later"
+)]
 pub(crate) struct ShareExceeded {
     budget: &'static str,
     used: usize,

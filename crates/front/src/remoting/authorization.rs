@@ -74,7 +74,10 @@ impl Authorization<'_> {
             is_signed_with,
         ) {
             Err(_) if directory.version() == 0 => {
-                return Err(Refusal::unavailable("this broker cannot check logins, because it has no users yet").into());
+                return Err(Refusal::unavailable(
+                    "this broker cannot check logins, because it has no users yet",
+                )
+                .into());
             }
             authenticated => authenticated?,
         };

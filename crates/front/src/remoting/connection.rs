@@ -315,7 +315,9 @@ impl Connection {
             return Ok(());
         }
         if self.has_refused {
-            return Err(Refusal::unavailable("this request is refused, because an earlier request of this client was refused"));
+            return Err(Refusal::unavailable(
+                "this request is refused, because an earlier request of this client was refused",
+            ));
         }
         let result = self.dispatcher.handle(command, sends).await;
         // A leader that is handing over refuses at once, as the forwarding member takes silence for a hang.

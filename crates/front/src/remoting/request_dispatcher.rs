@@ -339,7 +339,9 @@ fn check_body_size(spec: &RequestSpec, command: &Command) -> Result<(), Refusal>
         Some(max) if command.body.len() > max => {
             let name = spec.name();
             let len = command.body.len();
-            Err(Refusal::invalid_parameter(format!("the request {name} has a body of {len} bytes, but at most {max} are allowed")))
+            Err(Refusal::invalid_parameter(format!(
+                "the request {name} has a body of {len} bytes, but at most {max} are allowed"
+            )))
         }
         _ => Ok(()),
     }

@@ -91,8 +91,11 @@ impl RequestJournal {
         let byte_counts = inherited.byte_counts();
         let notes = inherited.notes()?;
         let next_frame = read_u64(&notes[NEXT_FRAME_NOTE_AT..PARTIAL_FRAME_NOTE_AT]);
-        let partial_frame = find_partial_frame(&notes, byte_counts, next_frame)
-            .ok_or_else(|| io::Error::other("cannot resume the connection, because a frame was only partly read when the broker stopped"))?;
+        let partial_frame = find_partial_frame(&notes, byte_counts, next_frame).ok_or_else(|| {
+            io::Error::other(
+                "cannot resume the connection, because a frame was only partly read when the broker stopped",
+            )
+        })?;
         inherited.clear()?;
         let mut journal = Self::new(channel.resume_preserved(inherited));
         journal.record_next_frame(next_frame);

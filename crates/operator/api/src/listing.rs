@@ -112,7 +112,8 @@ impl Request {
         let after = after.as_str().unwrap_or("0");
         let first: usize = after.parse().map_err(|_| {
             let remedy = "pass the value that the previous page returned";
-            ProblemKind::Invalid.with(format!("the parameter `after` is {}, which is not valid: {remedy}", quoted(after)))
+            ProblemKind::Invalid
+                .with(format!("the parameter `after` is {}, which is not valid: {remedy}", quoted(after)))
         })?;
         let has_names = matches!(
             self,

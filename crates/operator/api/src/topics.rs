@@ -14,8 +14,7 @@ use crate::time::parse_duration;
 pub const MESSAGE_TYPES: [&str; 6] = ["normal", "fifo", "delay", "transaction", "priority", "lite"];
 pub const DEFAULT_QUEUES: u32 = 8;
 /// The reason why a change of a light queue is refused.
-pub const LIGHT_QUEUE_HAS_NO_SETTINGS: &str =
-    "cannot change a light queue, because a light queue has no settings: change the topics that \
+pub const LIGHT_QUEUE_HAS_NO_SETTINGS: &str = "cannot change a light queue, because a light queue has no settings: change the topics that \
          store its messages instead";
 
 /// Returns the consequences of creating a topic that other broker groups already have.

@@ -151,8 +151,9 @@ impl Admin {
         Box::new(move |broker, command| {
             let member = Weak::upgrade(&admin)?.brokers.members.running(broker)?;
             Some(Box::pin(async move {
-                let call = Call::from_command(&command)
-                    .ok_or(Refusal::invalid_parameter("this release of RaftMQ does not support the requested operation"))?;
+                let call = Call::from_command(&command).ok_or(Refusal::invalid_parameter(
+                    "this release of RaftMQ does not support the requested operation",
+                ))?;
                 let answer = Call::language_of(&command).scope(member.execute(call)).await;
                 Ok(json!(answer).to_string().into_bytes())
             }))
@@ -527,9 +528,8 @@ impl Execution<'_> {
             );
         }
         if resend.containing.is_some() && !resend.all {
-            return Err(
-                ProblemKind::Invalid.with("the filter `containing` works only together with `all`: set `all` too")
-            );
+            return Err(ProblemKind::Invalid
+                .with("the filter `containing` works only together with `all`: set `all` too"));
         }
         let named = resend
             .positions

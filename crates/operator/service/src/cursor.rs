@@ -81,9 +81,11 @@ pub(crate) fn first_offset_after(key: Option<&str>, broker: &str) -> Result<u64,
 }
 
 fn invalid_position(key: &str) -> Problem {
-    ProblemKind::Invalid
-        .with(format!("the parameter `after` is {}, which is not valid: pass the value that the previous page \
-             returned", quoted(key)))
+    ProblemKind::Invalid.with(format!(
+        "the parameter `after` is {}, which is not valid: pass the value that the previous page \
+             returned",
+        quoted(key)
+    ))
 }
 
 #[cfg(test)]

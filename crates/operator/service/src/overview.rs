@@ -97,7 +97,9 @@ impl Reports {
             let broker = all.broker();
             let name = &all.name;
             if all.reports.is_empty() || broker.members.iter().any(|member| member.version.is_none()) {
-                fan_out.warn(format!("{name}: Members that do not report their state are missing from this answer."));
+                fan_out.warn(format!(
+                    "{name}: Members that do not report their state are missing from this answer."
+                ));
             }
             for Finding { text, remedy, .. } in archive::findings(&broker, &all.reports) {
                 fan_out.warn(format!("{name}: {text} {remedy}"));

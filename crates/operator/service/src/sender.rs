@@ -96,10 +96,10 @@ impl Sender {
         };
         let first_writable = writable().map(|config| config.broker.clone()).min();
         let Some(broker_name) = first_writable else {
-            return Err(
-                ProblemKind::Refused.with("cannot send the message, because the topic's permission does not allow writing: \
-                     change the permission first")
-            );
+            return Err(ProblemKind::Refused.with(
+                "cannot send the message, because the topic's permission does not allow writing: \
+                     change the permission first",
+            ));
         };
         let has_type = |kind: MessageType| {
             let wanted = kind.name();
@@ -108,7 +108,8 @@ impl Sender {
                 .all(|config| config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == wanted))
         };
         if send.lite_topic.is_some() && !has_type(MessageType::Lite) {
-            return Err(ProblemKind::Refused.with("cannot send the message, because a lite topic needs a topic with message.type=LITE"));
+            return Err(ProblemKind::Refused
+                .with("cannot send the message, because a lite topic needs a topic with message.type=LITE"));
         }
         if send.priority.is_some() && !has_type(MessageType::Priority) {
             let detail = "cannot send the message, because a message with a priority needs a topic with \

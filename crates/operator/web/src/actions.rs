@@ -65,7 +65,9 @@ async fn confirm_or_execute(
     // Browsers send each line break as two characters.
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("\r\n", "\n"));
     let action = spec.request(Map::new(), &fields)?.with_absolute_times(now_ms, |utc_ms| utc_ms);
-    let effect = action.effect().ok_or_else(|| ProblemKind::Invalid.with("this operation is a query, so it cannot be submitted as an action"))?;
+    let effect = action.effect().ok_or_else(|| {
+        ProblemKind::Invalid.with("this operation is a query, so it cannot be submitted as an action")
+    })?;
     if is_confirmed {
         return execute(visit, action).await;
     }
@@ -90,8 +92,9 @@ async fn confirm_or_execute(
         | Request::SpreadTopic(_)
         | Request::Rebalance(_)
         | Request::DecommissionNode(_) => {
-            let preview =
-                action.plan_preview().ok_or_else(|| ProblemKind::Failed.with("cannot show a preview, because this action has no plan"))?;
+            let preview = action.plan_preview().ok_or_else(|| {
+                ProblemKind::Failed.with("cannot show a preview, because this action has no plan")
+            })?;
             let plan: LayoutPlan = split_answer(&visit.execute(preview).await?)?.0;
             html! {
                 @if plan.steps.is_empty() { p.notice.info { (one_line(&plan.message)) } }

@@ -64,7 +64,9 @@ pub(crate) fn body_bytes_max(spec: &Spec) -> usize {
 
 pub(crate) async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Problem> {
     to_bytes(body, bytes_max).await.map_err(|_| {
-        ProblemKind::Invalid.with(format!("cannot read the request, because its body is incomplete, or larger than {bytes_max} bytes"))
+        ProblemKind::Invalid.with(format!(
+            "cannot read the request, because its body is incomplete, or larger than {bytes_max} bytes"
+        ))
     })
 }
 
@@ -92,9 +94,10 @@ pub(crate) fn refuse_other_sites(head: &Parts) -> Result<(), Problem> {
         }
         (None, None) => true,
     };
-    is_own
-        .then_some(())
-        .ok_or_else(|| ProblemKind::Forbidden.with("the request is refused, because pages of other sites may not change anything"))
+    is_own.then_some(()).ok_or_else(|| {
+        ProblemKind::Forbidden
+            .with("the request is refused, because pages of other sites may not change anything")
+    })
 }
 
 pub(crate) fn status_of(problem: &Problem) -> StatusCode {

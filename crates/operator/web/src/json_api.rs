@@ -61,7 +61,8 @@ async fn execute(spec: &Spec, host: &dyn Host, request: Request) -> Result<Value
             ))
         })?,
         false => {
-            return Err(ProblemKind::Invalid.with("a request with a body needs the header Content-Type: application/json"));
+            return Err(ProblemKind::Invalid
+                .with("a request with a body needs the header Content-Type: application/json"));
         }
     };
     service.execute(spec.request(parameters, &fields)?).await

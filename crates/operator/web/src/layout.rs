@@ -191,9 +191,11 @@ pub(crate) fn alert(problem: &Problem) -> Markup {
 /// Starts an error's text with a capital if its first word is an ordinary one, and not a name.
 fn sentence(detail: &str) -> String {
     let text = one_line(detail);
-    let is_word = ["the ", "there ", "this ", "no ", "a ", "an ", "give ", "choose ", "node ", "only "]
-        .iter()
-        .any(|word| text.starts_with(word));
+    let is_word = [
+        "the ", "there ", "this ", "no ", "a ", "an ", "give ", "choose ", "node ", "only ", "cannot ", "to ",
+    ]
+    .iter()
+    .any(|word| text.starts_with(word));
     if is_word { text[..1].to_uppercase() + &text[1..] } else { text }
 }
 

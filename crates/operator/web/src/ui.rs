@@ -130,8 +130,9 @@ async fn body_file(visit: &mut Visit, get: GetMessage) -> Result<Response, Probl
 
 async fn csv_file(visit: &Visit, query: Request) -> Result<Response, Problem> {
     let answer = query.clone().fetch_pages(&*visit.service, CSV_ROWS_MAX, CSV_PAGES_MAX).await?;
-    let table =
-        query.table_of(&answer)?.ok_or_else(|| ProblemKind::Invalid.with("cannot download this page as CSV, because this page is not a list"))?;
+    let table = query.table_of(&answer)?.ok_or_else(|| {
+        ProblemKind::Invalid.with("cannot download this page as CSV, because this page is not a list")
+    })?;
     let is_complete = answer["after"].is_null() && answer["warnings"].is_null();
     let name = query.spec().path.rsplit('/').next().unwrap_or_default();
     let disposition =

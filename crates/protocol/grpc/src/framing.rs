@@ -59,7 +59,9 @@ where
 pub fn only_message(mut body: impl Buf, bytes_max: usize) -> Result<Bytes, RpcStatus> {
     let not_one = || RpcStatus::invalid_argument("this method takes exactly one request");
     if body.try_get_u8().map_err(|_| not_one())? != 0 {
-        return Err(RpcStatus::internal("the request is marked as compressed, but has no header grpc-encoding"));
+        return Err(RpcStatus::internal(
+            "the request is marked as compressed, but has no header grpc-encoding",
+        ));
     }
     let cut_off = || RpcStatus::internal("the request ends in the middle of a message");
     let len = body.try_get_u32().map_err(|_| cut_off())? as usize;
@@ -99,7 +101,9 @@ pub fn refuse_format(headers: &http::HeaderMap) -> Option<Response> {
         return Some(response);
     }
     headers.get("grpc-encoding").filter(|own| *own != "identity")?;
-    let mut response = error_response(RpcStatus::unimplemented("compressed calls are not supported: turn off compression in the client"));
+    let mut response = error_response(RpcStatus::unimplemented(
+        "compressed calls are not supported: turn off compression in the client",
+    ));
     response.headers_mut().insert("grpc-accept-encoding", http::HeaderValue::from_static("identity"));
     Some(response)
 }

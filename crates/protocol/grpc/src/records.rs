@@ -145,7 +145,8 @@ impl PropertyList {
     fn add_lite_topic(&mut self, name: &str, message_type: MessageType) -> Result<(), Status> {
         if message_type != MessageType::Lite {
             let kind = message_type.as_str_name();
-            let reason = format!("a message of the type {kind} cannot have a lite topic: remove the lite topic");
+            let reason =
+                format!("a message of the type {kind} cannot have a lite topic: remove the lite topic");
             return Err(Status::new(Code::Unsupported, reason));
         } else if !is_lite_name(name) {
             return Err(Status::new(Code::IllegalLiteTopic, LITE_NAME_RULE));
@@ -161,9 +162,10 @@ impl PropertyList {
             return Err(Status::new(Code::IllegalMessagePropertyKey, reason));
         }
         if self.0.len() + name.len() + value.len() > PROPERTY_BYTES_MAX {
-            let reason =
-                format!("the properties exceed the limit of {PROPERTY_BYTES_MAX} bytes: move some properties \
-                     into the body");
+            let reason = format!(
+                "the properties exceed the limit of {PROPERTY_BYTES_MAX} bytes: move some properties \
+                     into the body"
+            );
             return Err(Status::new(Code::MessagePropertiesTooLarge, reason));
         }
         if !value.is_empty() {

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 pub const LIGHT_QUEUE_PREFIX: &str = "%LMQ%";
 pub const LIGHT_QUEUE_NAME_LEN_MAX: usize = 255;
 pub const LITE_NAME_LEN_MAX: usize = 64;
-pub const LITE_NAME_RULE: &str = "the name of a lite topic must consist of 1 to 64 ASCII letters, digits, - and _";
+pub const LITE_NAME_RULE: &str =
+    "the name of a lite topic must consist of 1 to 64 ASCII letters, digits, - and _";
 
 pub fn is_lite_name(name: &str) -> bool {
     (1..=LITE_NAME_LEN_MAX).contains(&name.len())

@@ -72,7 +72,9 @@ pub enum NameError {
     Empty { what: &'static str },
     #[error("the {what} name of {len} bytes is longer than {max}")]
     TooLong { what: &'static str, len: usize, max: usize },
-    #[error("the {what} name {name:?} contains {found:?}, but only letters, digits, %, |, - and _ are allowed")]
+    #[error(
+        "the {what} name {name:?} contains {found:?}, but only letters, digits, %, |, - and _ are allowed"
+    )]
     Character { what: &'static str, name: String, found: char },
 }
 

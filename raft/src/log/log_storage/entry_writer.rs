@@ -59,10 +59,12 @@ impl EntryWriter {
     }
 
     fn append_membership(&self, id: EntryId, membership: &Membership) -> Result<(), StoreError> {
-        let group = self
-            .member_identity
-            .group()
-            .ok_or_else(|| StoreError::Illegal("cannot store the list of members, because this directory does not belong to a broker group".into()))?;
+        let group = self.member_identity.group().ok_or_else(|| {
+            StoreError::Illegal(
+                "cannot store the list of members, because this directory does not belong to a broker group"
+                    .into(),
+            )
+        })?;
         let bytes = encode_membership(group, membership).map_err(|e| StoreError::Illegal(e.to_string()))?;
         let mut pieces = [BytesMut::from(&bytes[..])];
         self.store.append(self.new_entry(id, FrameKind::Membership, &mut pieces), &mut Vec::new()).map(drop)

@@ -133,7 +133,9 @@ impl Content {
 
     /// Creates the children of a snapshot. They have no messages, as the log before it is gone.
     pub(super) fn restore(&mut self, mut snapshot: &[u8]) -> Result<(), StoreError> {
-        let unreadable = || StoreError::Illegal("the lite topics and light queues in the snapshot cannot be read".to_owned());
+        let unreadable = || {
+            StoreError::Illegal("the lite topics and light queues in the snapshot cannot be read".to_owned())
+        };
         while !snapshot.is_empty() {
             let (parent, count): (&str, u64) = decode(&mut snapshot).ok_or_else(unreadable)?;
             let mut number = 0u32;

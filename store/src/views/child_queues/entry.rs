@@ -98,7 +98,9 @@ pub(super) enum Entry<'a> {
 
 pub(super) fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), StoreError> {
     let written = bincode::serde::encode_into_std_write(value, out, bincode::config::standard());
-    written.map(drop).map_err(|error| StoreError::Illegal(format!("a lite topic or light queue cannot be encoded: {error}")))
+    written.map(drop).map_err(|error| {
+        StoreError::Illegal(format!("a lite topic or light queue cannot be encoded: {error}"))
+    })
 }
 
 /// Decodes the value with which `bytes` begin, and moves past it.

@@ -78,7 +78,7 @@ fn tables() -> [Vec<String>; 5] {
     let requests = table_rows(include_str!("../../../../../docs/reference/requests.md"))
         .filter(|row| may_change(row[3]));
     let (_, settings) = include_str!("../../../../../docs/reference/configuration.md")
-        .split_once("## Settings of a group")
+        .split_once("## Settings of a broker group")
         .unwrap();
     let configs = [json!(TopicConfig::default()), json!(SubscriptionGroupConfig::default())];
     [

@@ -178,8 +178,10 @@ pub struct EncodedSend {
 /// grow when it is copied to its real queue.
 pub(super) fn check_entry_size(settings: &SendSettings, bytes: usize) -> Result<(), Error> {
     if bytes > settings.entry_bytes {
-        let detail =
-            format!("the records of this send need {bytes} bytes, but a log entry holds at most {}", settings.entry_bytes);
+        let detail = format!(
+            "the records of this send need {bytes} bytes, but a log entry holds at most {}",
+            settings.entry_bytes
+        );
         return Err(illegal_message(settings, detail));
     }
     Ok(())

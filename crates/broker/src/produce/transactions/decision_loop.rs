@@ -281,7 +281,8 @@ impl Transactions {
         let (old, others): (Vec<_>, _) = plan.ends.into_iter().partition(is_old);
         self.requeue_end_transactions(others.into());
         for pending_end in old {
-            let busy = || LimitReached::Log("the log does not accept new entries at the moment".to_owned()).into();
+            let busy =
+                || LimitReached::Log("the log does not accept new entries at the moment".to_owned()).into();
             let full = self.replica.group().check_disk_space().err();
             pending_end.complete(Err(full.map_or_else(busy, |full| self.replica.store_error(&full))));
         }

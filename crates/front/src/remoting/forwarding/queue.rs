@@ -99,7 +99,9 @@ impl ForwardQueue {
         }
         let (overtaken, in_order): (VecDeque<_>, _) =
             requests.into_iter().partition(|request| request.is_overtaken);
-        let refusal = Refusal::unavailable("the former leader refused this request, and later requests have already been forwarded");
+        let refusal = Refusal::unavailable(
+            "the former leader refused this request, and later requests have already been forwarded",
+        );
         overtaken.iter().for_each(|request| self.refuse(&request.reply_to, &refusal));
         self.count_forwarded(overtaken.len());
         self.channel.flush();

@@ -112,8 +112,8 @@ fn share_of(
 
 /// Handles request 401.
 pub(crate) async fn set_request_mode(context: &GroupContext, command: &Command) -> HandlerResult {
-    let request: MessageRequestMode =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid request mode: {error}")))?;
+    let request: MessageRequestMode = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("invalid request mode: {error}")))?;
     let group = &request.consumer_group;
     let topic = &request.topic;
     let is_pop = match &*request.mode {

@@ -172,8 +172,12 @@ fn require_in_force(name: &str, wanted: &str, actual: Option<&str>) -> Result<()
         (Some((_, flag)), _) => {
             format!("{name} cannot be changed while the broker runs: start it with {flag}")
         }
-        (None, _) if is_of_member => format!("{name} describes one member and cannot be set: remove it from the request"),
-        (None, Some(actual)) => format!("{name} is {actual} and cannot be changed: remove it from the request"),
+        (None, _) if is_of_member => {
+            format!("{name} describes one member and cannot be set: remove it from the request")
+        }
+        (None, Some(actual)) => {
+            format!("{name} is {actual} and cannot be changed: remove it from the request")
+        }
         (None, None) => format!("{name} is not a setting of this broker"),
     }))
 }

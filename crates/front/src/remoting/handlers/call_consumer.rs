@@ -110,7 +110,8 @@ pub(crate) async fn consumer_status(context: Arc<GroupContext>, command: Command
         let Some((id, answer)) = answer else { continue };
         bytes += answer.len();
         if bytes > CONSUMER_STATUS_BYTES_MAX {
-            let remark = format!("the consumers' answers exceed the limit of {CONSUMER_STATUS_BYTES_MAX} bytes");
+            let remark =
+                format!("the consumers' answers exceed the limit of {CONSUMER_STATUS_BYTES_MAX} bytes");
             return Err(Refusal::error(remark));
         }
         match fastjson::parse::<ClientStatus>(&answer) {

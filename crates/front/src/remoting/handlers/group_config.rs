@@ -18,15 +18,15 @@ use crate::reply::{HandlerResult, Refusal, Reply, json};
 
 /// Handles request 200: creates a consumer group or changes its settings.
 pub(crate) async fn put_group(context: &GroupContext, command: &Command) -> HandlerResult {
-    let config: SubscriptionGroupConfig =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid consumer group settings: {error}")))?;
+    let config: SubscriptionGroupConfig = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("invalid consumer group settings: {error}")))?;
     put_groups(context, &[config]).await
 }
 
 /// Handles request 225: creates consumer groups or changes their settings. Invalid ones are skipped.
 pub(crate) async fn put_group_list(context: &GroupContext, command: &Command) -> HandlerResult {
-    let list: SubscriptionGroupList =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid consumer group settings: {error}")))?;
+    let list: SubscriptionGroupList = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("invalid consumer group settings: {error}")))?;
     put_groups(context, &list.group_config_list).await
 }
 

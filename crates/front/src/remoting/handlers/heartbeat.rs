@@ -68,8 +68,8 @@ pub(crate) fn consumer_ids(context: &GroupContext, command: &Command) -> Handler
 
 /// Handles request 46: validates a subscription's expression. Clients send it before using a non-tag filter, such as SQL92.
 pub(crate) fn check_subscription(context: &GroupContext, command: &Command) -> HandlerResult {
-    let request: CheckClientRequest =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid client check request: {error}")))?;
+    let request: CheckClientRequest = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("invalid client check request: {error}")))?;
     let SubscriptionData { sub_string, expression_type, .. } = &request.subscription_data;
     if !is_tag_type(Some(expression_type)) {
         let filter = context.broker.parse_filter(sub_string, Some(expression_type));

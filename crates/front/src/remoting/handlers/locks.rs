@@ -57,8 +57,8 @@ pub(crate) async fn unlock_queues(
 }
 
 fn parse_lock_request(request: &Command) -> Result<LockBatchRequest, Refusal> {
-    let batch: LockBatchRequest =
-        fastjson::parse(&request.body).map_err(|error| Refusal::error(format!("invalid lock request: {error}")))?;
+    let batch: LockBatchRequest = fastjson::parse(&request.body)
+        .map_err(|error| Refusal::error(format!("invalid lock request: {error}")))?;
     check_lock_request(lock_holder(&batch), batch.mq_set.len())?;
     Ok(batch)
 }

@@ -29,7 +29,10 @@ pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> H
     if let Some(group) = group.filter(|group| is_bound(&context.replica, &group.name, &topic.name)) {
         if queue_id.is_some() {
             let remedy = "leave out the queue, or use `raftmq offset reset --lite-topic`";
-            return Err(Refusal::invalid_parameter(format!("cannot reset a single queue, because {} consumes lite topics: {remedy}", group.name)));
+            return Err(Refusal::invalid_parameter(format!(
+                "cannot reset a single queue, because {} consumes lite topics: {remedy}",
+                group.name
+            )));
         }
         context.broker.seek_in_lite_topics(&group, None, target.into(), header.is_force).await?;
         return body(OffsetTable { offset_table: Default::default() }.to_json());

@@ -109,8 +109,9 @@ pub(crate) fn update_consumer_offset(
         if context.replica.is_light_queue(topic) { 1 } else { context.process.limits.group.queues_per_topic };
     let queue_id =
         context.replica.topic_or_light_queue(topic)?.possible_queue(header.queue_id, queues_max)?;
-    let committed = u64::try_from(header.commit_offset)
-        .map_err(|_| Refusal::error(format!("commitOffset[{}] must not be negative", header.commit_offset)))?;
+    let committed = u64::try_from(header.commit_offset).map_err(|_| {
+        Refusal::error(format!("commitOffset[{}] must not be negative", header.commit_offset))
+    })?;
     let commit_outcome =
         match context.broker.is_commit_from_before_reset(channel.id, group, topic, queue_id, committed) {
             true => CommitOutcome::Ignored,

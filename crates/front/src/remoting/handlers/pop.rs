@@ -35,7 +35,9 @@ pub(super) fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
 
 pub(super) fn message_count(max_msg_nums: i32) -> Result<usize, Refusal> {
     let count = usize::try_from(max_msg_nums).ok().filter(|count| *count > 0);
-    count.ok_or_else(|| Refusal::invalid_parameter(format!("maxMsgNums is {max_msg_nums}, but must be above 0")))
+    count.ok_or_else(|| {
+        Refusal::invalid_parameter(format!("maxMsgNums is {max_msg_nums}, but must be above 0"))
+    })
 }
 
 /// Returns a receive that leases nothing. Like a pull, it creates its group.
@@ -239,7 +241,9 @@ pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Comma
     let mut count = 0;
     for ack in acks {
         let offsets = ack.offsets().ok_or_else(|| {
-            Refusal::invalid_parameter("a batch of acknowledgements needs a start offset of 0 or more, and a bit set in base64")
+            Refusal::invalid_parameter(
+                "a batch of acknowledgements needs a start offset of 0 or more, and a bit set in base64",
+            )
         })?;
         let BatchAck { consumer_group, topic, retry, queue_id, pop_time, .. } = ack;
         let receipts: Vec<_> = offsets

@@ -219,8 +219,11 @@ impl ReplyTarget {
             PullAction::RetryLater => response::FLOW_CONTROL,
         };
         let is_over_hold_limit = result.action == PullAction::RetryLater;
-        let mut remark =
-            if is_over_hold_limit { "[BUSY]too many pulls are waiting for messages" } else { result.status.rocketmq_name() };
+        let mut remark = if is_over_hold_limit {
+            "[BUSY]too many pulls are waiting for messages"
+        } else {
+            result.status.rocketmq_name()
+        };
         if !result.records.is_empty() && channel.is_backlogged() {
             // The client gets this answer only after it has read its backlog, so it may pull again at once.
             code = response::PULL_RETRY_IMMEDIATELY;

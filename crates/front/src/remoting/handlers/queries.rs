@@ -53,8 +53,10 @@ pub(crate) async fn query_message(
     if !context.replica.wait_until_visible().await && !store.has_dispatched_all() {
         let done = store.dispatched_physical_offset();
         let end = store.max_physical_offset();
-        let remark = format!("cannot search yet, because the index is being built: it covers {done} of {end} bytes of the \
-             log");
+        let remark = format!(
+            "cannot search yet, because the index is being built: it covers {done} of {end} bytes of the \
+             log"
+        );
         return Err(Refusal::unavailable(remark));
     }
     let query = KeyQuery {

@@ -22,8 +22,8 @@ pub(crate) async fn put_topic(context: &GroupContext, command: &Command) -> Hand
 
 /// Handles request 18: creates topics or changes their settings. Invalid ones are skipped.
 pub(crate) async fn put_topic_list(context: &GroupContext, command: &Command) -> HandlerResult {
-    let list: TopicConfigList =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid topic settings: {error}")))?;
+    let list: TopicConfigList = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("invalid topic settings: {error}")))?;
     put_topics(context, list.topic_config_list).await
 }
 
@@ -94,7 +94,11 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, String>, Refusal> {
             // Like RocketMQ's parser, this ignores any text after a second equals sign.
             Some((name, rest)) if name.starts_with('+') => (name, rest.split('=').next().unwrap_or_default()),
             None if change.starts_with('-') => (change, ""),
-            _ => return Err(Refusal::error(format!("attribute {change:?} must have the form +key=value or -key"))),
+            _ => {
+                return Err(Refusal::error(format!(
+                    "attribute {change:?} must have the form +key=value or -key"
+                )));
+            }
         };
         if changes.insert(name.to_owned(), value.to_owned()).is_some() {
             return Err(Refusal::error(format!("key duplication: {name}")));
@@ -135,8 +139,8 @@ async fn delete_named(context: &GroupContext, topic: &str) -> HandlerResult {
 
 /// Handles request 5002: deletes topics, continuing after any that is refused.
 pub(crate) async fn delete_topic_list(context: &GroupContext, command: &Command) -> HandlerResult {
-    let list: TopicList =
-        fastjson::parse(&command.body).map_err(|error| Refusal::error(format!("invalid list of topics: {error}")))?;
+    let list: TopicList = fastjson::parse(&command.body)
+        .map_err(|error| Refusal::error(format!("invalid list of topics: {error}")))?;
     let mut refusals = Vec::new();
     for topic in &list.topic_list {
         refusals.extend(delete_named(context, topic).await.err());

@@ -13,8 +13,10 @@ use crate::fan_out::FanOut;
 pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> Result<(), Problem> {
     let Some(base) = base_of(new) else { return Ok(()) };
     if new.broker.is_some() {
-        return Err(ProblemKind::Invalid.with("cannot create a lane on only one broker group, because a lane has to exist on all broker \
-             groups: leave out --broker"));
+        return Err(ProblemKind::Invalid.with(
+            "cannot create a lane on only one broker group, because a lane has to exist on all broker \
+             groups: leave out --broker",
+        ));
     }
     let show = |group: &str| fan_out.execute::<Group>(None, Call::of(GetGroup { group: group.to_owned() }));
     show(&base).await.map_err(|problem| match problem.kind {

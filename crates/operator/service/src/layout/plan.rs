@@ -216,10 +216,14 @@ impl Planner<'_> {
             )));
         }
         if !(1..=REPLICAS_MAX).contains(&replicas) {
-            return Err(ProblemKind::Invalid.with(format!("the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas")));
+            return Err(ProblemKind::Invalid.with(format!(
+                "the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas"
+            )));
         }
         if self.balance.groups.contains_key(broker) || self.survey.listed.contains(broker) {
-            return Err(ProblemKind::Exists.with(format!("cannot add the broker group, because the name {broker} is in use: choose another name")));
+            return Err(ProblemKind::Exists.with(format!(
+                "cannot add the broker group, because the name {broker} is in use: choose another name"
+            )));
         }
         if self.layout.groups.contains_key(broker) && self.survey.has_archive() {
             return Err(ProblemKind::Exists.with(format!(
@@ -276,7 +280,9 @@ impl Planner<'_> {
     /// Gives each broker group that has a leader at least this many voters.
     fn raise_replicas(&mut self, replicas: u32) -> Result<(), Problem> {
         if replicas > REPLICAS_MAX {
-            return Err(ProblemKind::Invalid.with(format!("the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas")));
+            return Err(ProblemKind::Invalid.with(format!(
+                "the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas"
+            )));
         }
         for broker in self.survey.memberships.keys() {
             while self.balance.groups.get(broker).is_some_and(|group| group.nodes.len() < replicas as usize) {

@@ -215,8 +215,10 @@ impl LocalMember {
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.lasting.resend_lock.lock().await;
         if !broker.replica().wait_until_visible().await {
-            return Err(ProblemKind::Unavailable.with("cannot resend dead letters now, because the broker has not indexed its newest messages \
-                 yet"));
+            return Err(ProblemKind::Unavailable.with(
+                "cannot resend dead letters now, because the broker has not indexed its newest messages \
+                 yet",
+            ));
         }
         let Copies { entries, report, bytes, .. } =
             self.on_thread(move |member| member.copy_dead_letters(&resend)).await?;
@@ -295,9 +297,8 @@ impl LocalMember {
         self.broker().send_encoder().resend(&resend.group, &record, records).map_err(
             |error| match error {
                 SendError::Refused(error) => problem_of(error),
-                SendError::Missing(_) => {
-                    ProblemKind::NotFound.with("the consumer group was deleted while its dead letters were being resent")
-                }
+                SendError::Missing(_) => ProblemKind::NotFound
+                    .with("the consumer group was deleted while its dead letters were being resent"),
             },
         )?;
         *count += 1;

@@ -52,7 +52,10 @@ impl LocalMember {
         self.existing_group(&old.group)?;
         let topic = self.existing_topic_or_light_queue(&old.topic)?;
         if !self.broker().consume_progress().committed_topics(&old.group).contains(&old.topic) {
-            return Err(ProblemKind::NotFound.with(format!("there are no offsets to delete, because {} has no offsets in {}", old.group, old.topic)));
+            return Err(ProblemKind::NotFound.with(format!(
+                "there are no offsets to delete, because {} has no offsets in {}",
+                old.group, old.topic
+            )));
         }
         self.broker().delete_offsets(&old.group, &topic).await.map_err(problem_of)
     }

@@ -91,8 +91,9 @@ impl LocalMember {
         let _turn = self.lasting.journal_turn.lock().await;
         self.complete_announced_change().await?;
         let entry = entry_for(&request, brokers, &*self.node.settings);
-        let entry =
-            entry.ok_or_else(|| ProblemKind::Invalid.with("this kind of operation cannot be recorded in the journal"))?;
+        let entry = entry.ok_or_else(|| {
+            ProblemKind::Invalid.with("this kind of operation cannot be recorded in the journal")
+        })?;
         let followers = self.layout()?.map(|layout| layout.journal_followers());
         let previous = self.journal().followed();
         let revision = self.now_ms().max(0).cast_unsigned().max(previous + 1);
@@ -159,8 +160,10 @@ impl LocalMember {
         match self.followed_revision()? {
             Some(followed) if followed >= step.revision => return Ok(Value::Null),
             Some(followed) if followed < step.previous => {
-                return Err(ProblemKind::Unavailable.with("the broker group cannot apply this change yet, because it is still making earlier \
-                     changes"));
+                return Err(ProblemKind::Unavailable.with(
+                    "the broker group cannot apply this change yet, because it is still making earlier \
+                     changes",
+                ));
             }
             _ => {}
         }

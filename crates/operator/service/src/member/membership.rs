@@ -49,8 +49,10 @@ impl LocalMember {
         self.broker().replica().group().clear_preferred_leader();
         self.server.transfer_leadership_to(node).await;
         if self.wait_for_other_leader().await != Some(node) {
-            return Err(refused("it has not taken over the leadership. Try again when that node has copied nearly the \
-                 whole log"));
+            return Err(refused(
+                "it has not taken over the leadership. Try again when that node has copied nearly the \
+                 whole log",
+            ));
         }
         Ok(())
     }
@@ -58,14 +60,19 @@ impl LocalMember {
     pub(super) async fn step_down(&self, node: u64) -> Result<(), Problem> {
         let status = self.status();
         if status.node_id != node {
-            return Err(ProblemKind::NotFound.with(format!("node {node} is not the leader of any broker group, so there is no leadership to move")));
+            return Err(ProblemKind::NotFound.with(format!(
+                "node {node} is not the leader of any broker group, so there is no leadership to move"
+            )));
         }
         let successor = status
             .members
             .iter()
             .filter(|member| member.id != node && may_lead(member))
             .min_by_key(|member| member.lag);
-        let alone = || ProblemKind::Refused.with("cannot move the leadership, because no other voter answers: start another voter first");
+        let alone = || {
+            ProblemKind::Refused
+                .with("cannot move the leadership, because no other voter answers: start another voter first")
+        };
         self.transfer_leadership(successor.ok_or_else(alone)?.id).await
     }
 

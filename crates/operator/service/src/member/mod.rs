@@ -134,7 +134,11 @@ impl LocalMember {
             Call::Eras(queries) => return json_of(self.eras(&queries)),
             Call::NextCargo => return json_of(self.next_cargo()),
             Call::Operation(request) => *request,
-            _ => return Err(ProblemKind::Invalid.with("this operation is an action, so it cannot run as a query")),
+            _ => {
+                return Err(
+                    ProblemKind::Invalid.with("this operation is an action, so it cannot run as a query")
+                );
+            }
         };
         match request {
             Request::ListTopics(list) => json_of(self.list_topics(&list)),

@@ -25,10 +25,10 @@ fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
             OffsetTarget::Offset(offset.try_into().unwrap_or(i64::MAX))
         }
         Position::Offset(_) => {
-            return Err(
-                ProblemKind::Invalid.with("cannot reset to an offset without a queue, because an offset belongs to one queue: \
-                     name its broker and its queue")
-            );
+            return Err(ProblemKind::Invalid.with(
+                "cannot reset to an offset without a queue, because an offset belongs to one queue: \
+                     name its broker and its queue",
+            ));
         }
     })
 }
@@ -108,9 +108,10 @@ impl LocalMember {
             self.existing_group(&reset.group)?;
         }
         if self.is_broadcasting(&reset.group) {
-            return Err(ProblemKind::Refused
-                .with("cannot reset the offsets, because the consumer group broadcasts, so its consumers \
-                     keep their offsets themselves"));
+            return Err(ProblemKind::Refused.with(
+                "cannot reset the offsets, because the consumer group broadcasts, so its consumers \
+                     keep their offsets themselves",
+            ));
         }
         if is_light_queue
             && reset.queue.is_none_or(|queue| queue == 0)

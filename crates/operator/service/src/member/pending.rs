@@ -170,9 +170,10 @@ impl LocalMember {
 
     pub(super) async fn cancel_delayed(&self, cancel: CancelDelayed) -> Result<Cancelled, Problem> {
         if cancel.topic.is_empty() || is_retry_queue(&cancel.topic) {
-            return Err(ProblemKind::Invalid
-                .with("cannot cancel delayed messages, because no topic is given or the topic is a retry \
-                     topic. To drop retries, use `raftmq offset reset`"));
+            return Err(ProblemKind::Invalid.with(
+                "cannot cancel delayed messages, because no topic is given or the topic is a retry \
+                     topic. To drop retries, use `raftmq offset reset`",
+            ));
         }
         let leadership = self.leadership()?;
         if let Some(id) = cancel.id {

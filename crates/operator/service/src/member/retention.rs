@@ -15,8 +15,10 @@ fn changed_topic(before: &Topic, change: &PreviewSetting) -> Result<Topic, Probl
     let second = change.reserve_time.as_deref().map(|value| (RESERVE_TIME, value));
     for (name, value) in second.into_iter().chain([(change.key.as_str(), change.value.as_str())]) {
         if ![RETENTION_MS, RESERVE_TIME].contains(&name) {
-            return Err(ProblemKind::Invalid.with("cannot preview this setting for a topic: the only retention settings of a topic are \
-                 `retention.ms` and `reserve.time`"));
+            return Err(ProblemKind::Invalid.with(
+                "cannot preview this setting for a topic: the only retention settings of a topic are \
+                 `retention.ms` and `reserve.time`",
+            ));
         } else if value == REMOVED_ATTRIBUTE {
             topic.attributes.remove(name);
         } else if value == "-1" || value.parse::<u64>().is_ok() {

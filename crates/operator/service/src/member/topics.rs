@@ -211,8 +211,7 @@ impl LocalMember {
     pub(super) async fn delete_topic(&self, old: &DeleteTopic) -> Result<(), Problem> {
         let name = old.topic.as_str();
         if old.keep_settings && !name.starts_with(DLQ_PREFIX) {
-            let problem =
-                "`keep_settings` works only for a topic of dead letters: to delete this topic, leave \
+            let problem = "`keep_settings` works only for a topic of dead letters: to delete this topic, leave \
                      out `keep_settings`";
             return Err(ProblemKind::Invalid.with(problem));
         } else if old.keep_settings {
@@ -221,7 +220,9 @@ impl LocalMember {
         }
         self.existing_topic_or_light_queue(name)?;
         if self.server.is_system_topic(name) {
-            return Err(ProblemKind::Refused.with(format!("cannot delete the topic, because {name} is a system topic, which brokers need")));
+            return Err(ProblemKind::Refused.with(format!(
+                "cannot delete the topic, because {name} is a system topic, which brokers need"
+            )));
         }
         let deletion = TopicDeletion::new(name).map_err(problem_of)?;
         self.server.delete_topic(deletion).await.map_err(problem_by_reason)

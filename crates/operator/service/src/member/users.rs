@@ -141,8 +141,9 @@ pub(super) fn problem_of_change(error: UserChangeError) -> Problem {
 }
 
 fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
-    let (resource, actions) =
-        text.split_once('=').ok_or("cannot read a rule: a rule has the form RESOURCE=ACTIONS, such as Topic:orders=Pub,Sub")?;
+    let (resource, actions) = text
+        .split_once('=')
+        .ok_or("cannot read a rule: a rule has the form RESOURCE=ACTIONS, such as Topic:orders=Pub,Sub")?;
     Ok(Rule {
         allows,
         ..Rule::allowing(ResourcePattern::parse(resource)?, Actions::parse(actions.split(','))?)

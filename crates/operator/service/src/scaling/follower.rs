@@ -176,9 +176,11 @@ async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
         && other.http != node.record.http
         && home.answers(other).await
     {
-        return Err(ProblemKind::Exists
-            .with(format!("this node cannot join, because another node {id} is running at {}: give this node \
-                 another id", other.http)));
+        return Err(ProblemKind::Exists.with(format!(
+            "this node cannot join, because another node {id} is running at {}: give this node \
+                 another id",
+            other.http
+        )));
     }
     layout.former_nodes.remove(&id);
     layout.nodes.insert(id, node.record.clone());

@@ -67,8 +67,10 @@ impl<'a> Home<'a> {
         let expected = changed.revision;
         let layout = Layout { revision: self.next_revision(&changed), ..changed };
         if !self.call(&self.name, &Call::StoreLayout { expected, layout: Box::new(layout.clone()) }).await? {
-            return Err(ProblemKind::Unavailable.with("cannot store the change, because the layout is being changed by another request: try \
-                 again"));
+            return Err(ProblemKind::Unavailable.with(
+                "cannot store the change, because the layout is being changed by another request: try \
+                 again",
+            ));
         }
         Ok(layout)
     }

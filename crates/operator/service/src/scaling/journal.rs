@@ -75,9 +75,9 @@ pub(crate) async fn act_everywhere(
     let Decreed { result, step, followers: of_home } = match brokers.call(directory, &home, &decree).await {
         Ok(decreed) => decreed,
         Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
-            return Err(problem
-                .kind
-                .with(format!("{problem}. Either all broker groups get the change, or no broker group gets it")));
+            return Err(problem.kind.with(format!(
+                "{problem}. Either all broker groups get the change, or no broker group gets it"
+            )));
         }
         Err(problem) if has_layout => {
             return Err(problem.kind.with(format!(

@@ -63,7 +63,8 @@ impl Home<'_> {
         let attempt = || async {
             let mut layout = self.read().await?.unwrap_or_default();
             let Some(change) = layout.change.as_mut().filter(|change| !change.state().has_ended()) else {
-                return Err(ProblemKind::NotFound.with("there is nothing to cancel, because no change of the layout is running"));
+                return Err(ProblemKind::NotFound
+                    .with("there is nothing to cancel, because no change of the layout is running"));
             };
             change.is_cancelled = true;
             self.store(layout).await

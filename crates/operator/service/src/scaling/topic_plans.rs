@@ -48,7 +48,9 @@ impl Home<'_> {
             Request::ResizeTopic(ResizeTopic { topic, queues, ignore_order, .. }) => {
                 let max = Limits::default().queues_per_topic;
                 if !(1..=max).contains(queues) {
-                    return Err(ProblemKind::Invalid.with(format!("the number of queues is out of range: choose from 1 to {max} queues")));
+                    return Err(ProblemKind::Invalid.with(format!(
+                        "the number of queues is out of range: choose from 1 to {max} queues"
+                    )));
                 }
                 let aim = Aim::Resize { topic: topic.clone(), queues: *queues };
                 self.plan_one_topic(survey, topic, reshape(aim, !ignore_order)).await
@@ -106,9 +108,10 @@ impl Home<'_> {
         })?;
         let is_resize = matches!(reshape.aim, Aim::Resize { .. });
         if shapes.writable_brokers().next().is_none() {
-            return Err(ProblemKind::Refused
-                .with(format!("cannot change the queues, because {topic} does not accept sends: change the topic's \
-                     permission first")));
+            return Err(ProblemKind::Refused.with(format!(
+                "cannot change the queues, because {topic} does not accept sends: change the topic's \
+                     permission first"
+            )));
         } else if is_resize && shapes.0.values().any(|shape| shape.topic.has_priorities()) {
             return Err(ProblemKind::Refused.with(format!(
                 "this command cannot resize {topic}, because it is a priority topic with one queue \

@@ -51,14 +51,18 @@ impl ChildCheck<'_> {
         if lite.is_some_and(|name| !is_lite_name(name)) {
             return Err(ChildError::IllegalName.into());
         } else if light.len() > LIGHT_QUEUES_PER_MESSAGE_MAX {
-            let reason = format!("a message can be sent to at most {LIGHT_QUEUES_PER_MESSAGE_MAX} light queues");
+            let reason =
+                format!("a message can be sent to at most {LIGHT_QUEUES_PER_MESSAGE_MAX} light queues");
             return Err(illegal_message(self.settings, reason));
         } else if light.iter().any(|name| name.len() > LIGHT_QUEUE_NAME_LEN_MAX) {
-            let reason = format!("the name of a light queue can have at most {LIGHT_QUEUE_NAME_LEN_MAX} bytes");
+            let reason =
+                format!("the name of a light queue can have at most {LIGHT_QUEUE_NAME_LEN_MAX} bytes");
             return Err(illegal_message(self.settings, reason));
         } else if let Some(name) = light.iter().find(|name| replica.state().topics.has(name)) {
-            let reason = format!("cannot create the light queue, because {name} is a topic: delete the topic, or choose \
-                 another name for the light queue");
+            let reason = format!(
+                "cannot create the light queue, because {name} is a topic: delete the topic, or choose \
+                 another name for the light queue"
+            );
             return Err(illegal_message(self.settings, reason));
         }
         let light = light.iter().map(|name| (NO_PARENT, *name));
