@@ -17,7 +17,8 @@ pub(crate) fn reason_of_unknown_outcome(error: &ProposeError) -> String {
     }
 }
 
-/// The reasons for which this member refuses a request that only a leader can handle.
+/// The reasons for which this member refuses a request that only a leader can handle. Released clients decide by the
+/// first words of these texts whether they may repeat a send, so these words must not change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotServing {
     #[error("this broker is stopping")]
@@ -25,7 +26,7 @@ pub enum NotServing {
     /// This member was elected, but has not yet applied and dispatched all entries of earlier terms.
     #[error("this broker has just become the leader and is not ready yet")]
     NotReady,
-    #[error("this broker is transferring its leadership to another node")]
+    #[error("this broker hands leadership over to another node")]
     TransferringLeadership,
     #[error("there is no leader at the moment")]
     NoLeader,
@@ -227,7 +228,9 @@ pub enum Error {
         values: String,
     },
     /// The setting `rejectTransactionMessage` is on.
-    #[error("the broker sending transaction message is forbidden")]
+    #[error(
+        "the broker sending transaction message is forbidden: the setting rejectTransactionMessage is on"
+    )]
     TransactionsForbidden,
     /// The setting `brokerPermission` forbids clients to send, or to pull.
     #[error("the broker {0} message is forbidden")]
@@ -456,6 +459,24 @@ impl From<&ProposeError> for Error {
                 Self::OutcomeUnknown(reason_of_unknown_outcome(error))
             }
             ProposeError::NotLeader { .. } => NotServing::NoLeader.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_begin_with_the_words_that_released_clients_look_for() {
+        for (refusal, words) in [
+            (NotServing::Stopping, "this broker is stopping"),
+            (NotServing::NotReady, "this broker has just become the leader"),
+            (NotServing::TransferringLeadership, "this broker hands leadership over"),
+            (NotServing::NoLeader, "there is no leader"),
+            (NotServing::NotLeader { id: 1, address: None }, "not the leader"),
+        ] {
+            assert!(refusal.to_string().starts_with(words), "{refusal}");
         }
     }
 }

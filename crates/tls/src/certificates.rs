@@ -328,7 +328,9 @@ impl Loaded {
                 Some(builder.incoming(identity, client_auth).map_err(|error| unusable(path, &error))?)
             }
             _ => {
-                return Err(TlsError("a node needs a certificate and its key: specify both files".to_owned()));
+                return Err(TlsError(
+                    "a node needs a certificate and its key: specify both files".to_owned(),
+                ));
             }
         };
         Ok(Self { contents, outgoing: Arc::new(outgoing), incoming })

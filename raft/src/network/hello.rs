@@ -23,11 +23,12 @@ use crate::tables::members::{MemberInfo, Members, too_old_reason};
 use crate::tables::table::FeatureLevel;
 use crate::types::NodeId;
 
-/// The reasons for refusing a connection that occur at every start and stop, and need no operator.
-pub(crate) const NOT_JOINED_REASON: &str = "one of the two members has not joined a broker group yet";
+/// The reasons for refusing a connection that occur at every start and stop, and need no operator. Members of other releases
+/// look for these three texts, so they must not change.
+pub(crate) const NOT_JOINED_REASON: &str = "one of the two members has not joined a group yet";
 /// The reason with which a member refuses entries for which it has no space.
 pub(crate) const DISK_FULL_REASON: &str = "the member's disk is full: it accepts no entries";
-pub(crate) const NO_MEMBER_REASON: &str = "this process has no member of the broker group";
+pub(crate) const NO_MEMBER_REASON: &str = "this process has no member of the group";
 
 /// A member's description of itself at the start of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

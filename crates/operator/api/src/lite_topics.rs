@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListLiteTopics {
-    /// The parent topic. If you leave it out, the light queues are listed
+    /// The topic whose lite topics you want to list. Without a topic, the list shows the light queues (%LMQ%...) instead
     pub topic: Option<String>,
     /// Only the lite topic or light queue with exactly this name
     #[arg(long)]

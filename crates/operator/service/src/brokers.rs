@@ -268,7 +268,7 @@ fn is_worth_waiting<T>(name_servers: &[Polled<T>], is_for_action: bool) -> bool 
 }
 
 fn no_member(broker: &str) -> Problem {
-    ProblemKind::Unavailable.with(format!("no member of {broker} is running"))
+    ProblemKind::Unavailable.with(format!("cannot find a running member of {broker}"))
 }
 
 /// Sends a request over a shared connection. A silent connection is closed, as its peer may have lost it.

@@ -43,8 +43,11 @@ impl LocalMember {
         let topic = self.existing_topic(&reset.topic)?;
         let lite = group.lite_for(&topic).map_err(|error| problem_of(error.into()))?;
         let is_offset = matches!(Position::parse(&reset.to)?, Position::Offset(_));
-        if reset.queue.is_some() || is_offset && reset.lite_topic.is_none() {
+        if reset.queue.is_some() {
             return Err(ProblemKind::Invalid.with(tr!("answer-consumer-group-is-bound-name")));
+        }
+        if is_offset && reset.lite_topic.is_none() {
+            return Err(ProblemKind::Invalid.with(tr!("answer-offset-needs-lite-topic")));
         }
         let position = ChildPosition::from(target_of(reset)?);
         let replica = self.broker().replica();
