@@ -179,16 +179,18 @@ static START_SETTINGS: &[Setting] = &[
     node!("listen", "IP:PORT", listen, |text| listen_address(text)?).default("127.0.0.1:10911").rocketmq("listenPort")
         .means("The address to listen on for clients"),
     node!("vip", switch, vip)
-        .means("Also listen for clients on the VIP port, which is the port of `listen` minus 2. rocketmq-dashboard and Java \
-                clients up to 4.4 use this port by default. If the port is taken, the node logs a warning and runs without it"),
+        .means("Also listen for clients on the VIP port. The number of the VIP port is 2 lower than the port of `listen`. Java \
+                clients up to version 4.4 and rocketmq-dashboard use the VIP port by default. If another program already uses \
+                that port, the node logs a warning and runs without the VIP port"),
     node!("advertise", "HOST:PORT", advertise, |text| Some(values::client_address(text)?)).rocketmq("brokerIP1")
         .means("The address at which clients reach this node, if it differs from `listen`. Several nodes may share this address, \
                 for example behind a load balancer"),
     node!("raft", "IP:PORT", raft, |text| listen_address(text)?).default("127.0.0.1:10912")
-        .means("The address to listen on for the other members"),
+        .means("The address to listen on for connections from other nodes"),
     node!("raft_advertise", "HOST:PORT", raft_advertise, |text| Some(values::client_address(text)?))
-        .means("With `join_cluster` or `join`: the address at which the other members reach this node. The default is `raft`. If \
-                `raft` is a wildcard address, the node uses the IP address from which it reaches the other members"),
+        .means("With `join_cluster` or `join`: the address at which the other nodes reach this node. The default is the \
+                address in `raft`. If `raft` is a wildcard address, the default is the IP address from which this node \
+                connects to the other nodes"),
     node!("admin", "IP:PORT", admin, |text| listen_address(text)?).default("127.0.0.1:8081")
         .means("The address to listen on for HTTP: the admin API, health checks and metrics"),
     node!("namesrv_listen", "IP:PORT", namesrv_listen, |text| Some(listen_address(text)?))
@@ -197,45 +199,49 @@ static START_SETTINGS: &[Setting] = &[
         .means("The name servers to register with, as `host:port;host:port`. The `namesrv_listen` addresses of the other members \
                 are added automatically"),
     node!("peers", "LIST", peers, |text| values::peers(text)?).list(",").rocketmq("dLegerPeers")
-        .means("The addresses at which the nodes of the broker group reach each other, as `1=host:port,2=host:port,3=host:port`. \
-                The node uses this list only to find its broker group, because the actual members are stored in the log. \
-                Required unless `join_cluster` or `join` is set"),
+        .means("The addresses at which the nodes of the broker group reach each other, as \
+                `1=host:port,2=host:port,3=host:port`. The node uses this list only to find its broker group, because the \
+                current list of members is stored in the log. Required unless `join_cluster` or `join` is set"),
     node!("join_cluster", "HOST:PORT", join_cluster, |text| Some(values::host_and_port(text)?))
         .means("Join a running cluster through the HTTP port of any node. This node gets no replica until you add a broker \
                 group or rebalance the cluster"),
     node!("zone", "NAME", zone, |text| Some(values::zone(text)?))
-        .means("The node's zone or rack. When the cluster places the replicas of a broker group, it chooses different zones"),
+        .means("The node's zone or rack. The cluster places the replicas of a broker group on nodes in different zones"),
     node!("group_ports", "FIRST-LAST", group_ports, |text| Some(values::ports(text)?))
         .means("The range of client ports for the broker groups that the cluster places on this node. Each broker group takes \
-                five ports, and its VIP port is the first of these ports minus 2. The default is from 10 to 99 above the port \
-                of `listen`"),
+                five ports from this range. The VIP port of a broker group is 2 lower than the first of its five ports. By \
+                default, the range starts at the port of `listen` plus 10, and ends at the port of `listen` plus 99"),
     node!("join", "HOST:PORT", join, |text| Some(values::host_and_port(text)?))
         .means("Join an existing broker group through the HTTP port of any member. The node fetches settings such as `peers`, \
                 `broker_name` and `namesrv` from that member, and stores them in its directory"),
     node!("join_as_learner", switch, join_as_learner)
-        .means("With `join`: receive the log without voting, for example at a second site. This setting applies only to the \
-                first start"),
+        .means("With `join`: join as a learner, which receives the log but does not vote, for example at a second site. This \
+                setting applies only to the first start of the node"),
     node!("found", switch, found)
-        .means("Bootstrap a new broker group together with the other nodes of `peers`, which need this setting too. The setting \
-                has no effect if the data directory has data or the broker group exists already"),
+        .means("Bootstrap a new broker group together with the other nodes in `peers`. Those nodes need this setting too. The \
+                setting has no effect if the data directory contains data, or if the broker group already exists"),
     node!("group", "NAME=IP:PORT", more_groups, |text| values::served_groups(text)?).list(",")
-        .means("Additional broker groups to serve, each with its name and its address for clients. You can repeat the flag. The \
-                data of each broker group is in a subdirectory of `dir`, and its clients connect to the host of `advertise`"),
+        .means("Additional broker groups to serve, each with its name and its address for clients. You can repeat the flag. \
+                Each broker group keeps its data in a subdirectory of `dir`. Clients reach these broker groups at the host \
+                that is set in `advertise`"),
     Setting::new("secret_file", "PATH", Scope::Node, Target::Path(|args, path| args.secret_file = Some(path)))
         .means("A file of 16 to 1,024 bytes with the secret by which members authenticate each other. Required unless `raft` \
-                is on loopback or `no_secret` is set"),
+                is a loopback address or `no_secret` is set"),
     node!("no_secret", switch, no_secret)
-        .means("Accept connections to `raft` without authentication. Use this only on a network that nobody else can access"),
+        .means("Accept connections to the `raft` address without authentication. Use this setting only on a network that \
+                nobody else can access"),
     node!("tls", "disabled|permissive|enforcing", security.tls, |text| Some(parse_tls_mode(text)?)).rocketmq("tls.server.mode")
-        .means("Whether the ports refuse, allow or require TLS. With a certificate, the default is permissive. Without a \
-                certificate, the client and HTTP ports accept TLS with a self-signed certificate"),
+        .means("Whether the ports refuse, allow or require TLS. If you give the node a certificate, the default is \
+                `permissive`. If you give it no certificate, the client and HTTP ports accept TLS with a self-signed \
+                certificate"),
     Setting::new("tls_cert_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_cert_file = Some(path))).rocketmq("tls.server.certPath")
         .means("This node's certificate in PEM format, followed by any intermediate certificates. The node reads the file again \
                 when it changes"),
     Setting::new("tls_key_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_key_file = Some(path))).rocketmq("tls.server.keyPath")
         .means("The certificate's private key in PEM format, without a password"),
     Setting::new("tls_ca_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_ca_file = Some(path))).rocketmq("tls.server.trustCertPath")
-        .means("The certificates of the certificate authorities that sign the certificates of nodes and clients"),
+        .means("A file with the CA certificates. These certificate authorities (CAs) sign the certificates of nodes and \
+                clients"),
     node!("tls_client_auth", "none|optional|require", security.tls_client_auth, |text| parse_client_auth(text)?).default("none")
         .rocketmq("tls.server.need.client.auth")
         .means("Whether clients and operators must present a certificate. Members always present a certificate"),
@@ -245,70 +251,77 @@ static START_SETTINGS: &[Setting] = &[
         .means("A file of 16 to 1,024 random bytes, which must be the same on all nodes and name servers. This key encrypts the \
                 users' secrets. Anyone who has the key has all rights"),
     Setting::new("initial_acl_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.initial_acl_file = Some(path)))
-        .means("A `plain_acl.yml` with the first users of a cluster. A broker group that is added later copies the current users instead"),
+        .means("A `plain_acl.yml` file with the first users of a cluster. A broker group that is added later does not use this \
+                file, and copies the cluster's current users instead"),
     node!("admin_hosts", "NAME,...", admin_hosts, |text| text.split(',').map(|name| name.trim().to_lowercase()).collect()).list(",")
-        .means("Additional host names under which the HTTP port answers while access control is off"),
+        .means("Additional host names that requests to the HTTP port may use while access control is off"),
     node!("admin_trust_loopback", switch, security.admin_trust_loopback)
-        .means("Give HTTP requests from this machine all rights without a login"),
+        .means("Give all rights to HTTP requests that come from this machine, without asking for a login"),
     node!("trust_stored_users", switch, security.trust_stored_users)
-        .means("After a start, accept the users that are stored on this node, even if the first broker group has no leader to \
-                confirm them. Revoked users may then be able to log in"),
+        .means("After the node starts, accept logins of the users that are stored on this node, even if the first broker group \
+                has no leader to confirm that these users are up to date. Users whose access was revoked may then be able to \
+                log in"),
     Setting::new("audit_dir", "PATH", Scope::Node, Target::Path(|args, path| args.security.audit_dir = Some(path)))
-        .means("The directory for the audit log. The default is `audit` in `dir`"),
+        .means("The directory for the audit log. The default is the subdirectory `audit` of the data directory"),
     node!("max_connections", "NUMBER", security.max_connections, |text| number(text, 1..=10_000_000)? as usize).default("20000")
-        .means("The largest number of client connections. The broker and the name server each have this limit. Addresses with \
-                few connections may use a reserve beyond the limit"),
+        .means("The maximum number of client connections. The limit applies separately to the broker and to the name server. \
+                When the limit is reached, IP addresses that have few connections can still use a reserve of extra connections"),
     node!("max_connections_per_address", "NUMBER", security.max_connections_per_address, |text| number(text, 0..=10_000_000)? as usize)
         .default("0")
         .means("The largest number of client connections from one IP address. 0 means no limit"),
     node!("proxy_protocol_from", "LIST", security.proxy_protocol_from, |text| AddressPattern::parse_list(text)
             .map_err(|_| "addresses such as 10.0.0.9 or 10.0.0.0/24")?).list(",")
-        .means("The proxies that may pass on a client's address with the PROXY protocol, on all ports except `raft`. Each proxy \
-                must send the header on every connection, because otherwise its clients could forge a header"),
+        .means("The proxies that may pass on a client's address with the PROXY protocol, on all ports except `raft`. Each \
+                listed proxy must send the PROXY header on every connection. Otherwise, a client of that proxy could send a \
+                forged header"),
     node!("flush", "sync|async", flush, |text| choice(text, [("sync", FlushMode::Sync), ("async", FlushMode::Async)])?)
         .default("sync").rocketmq("flushDiskType")
-        .means("When a send is acknowledged. With sync, a majority of the members has the message on disk. With async, a \
-                majority has the message in the page cache"),
+        .means("The point at which the broker acknowledges a send. With `sync`, the broker waits until a majority of the \
+                members has the message on disk. With `async`, the broker waits only until a majority has the message in the \
+                page cache"),
     node!("disk_reserve", "SIZE", disk_reserve, |text| Some(size(text)?))
-        .means("The disk space to keep free. While less space is free, new messages are refused. The default is 256MiB, or a \
-                16th of the disk if the disk is small"),
+        .means("The disk space to keep free. While the free space is below this size, new messages are refused. The default is \
+                256MiB or 1/16 of the disk's size, whichever is smaller"),
     Setting::new("archive", "URL", Scope::Node, Target::Place(|args, place| args.archive = Some(place)))
-        .means("The location that keeps old messages: `s3://BUCKET/PREFIX`, the `https://` address of a bucket, or a directory \
-                that all members share. The login for a bucket comes from the `AWS_...` variables. The location must exist, and \
-                must be the same on all nodes"),
+        .means("The location of the archive, which keeps old messages: `s3://BUCKET/PREFIX`, the `https://` address of a \
+                bucket, or a directory that all members share. The credentials for a bucket come from the `AWS_...` \
+                environment variables. The location must exist, and must be the same on all nodes"),
     node!("archive_cache_bytes", "SIZE", archive_cache_bytes, |text| values::archive_cache_size(text)?)
         .default("256MiB")
-        .means("The memory for reading the archive, at least 32MiB. The node's broker groups get equal shares"),
+        .means("The size of the memory cache for reading the archive, at least 32MiB. The cache is divided equally among the \
+                node's broker groups"),
     node!("never_lead", switch, never_lead)
         .means("Vote and store the log, but never become the leader"),
     node!("preferred", switch, preferred)
-        .means("Make this node the leader whenever it has been running for a while. If there are several broker groups, each \
-                broker group already has a preferred node"),
+        .means("Make this node the leader whenever it has been running for a while. You do not need this setting with several \
+                broker groups, because each broker group then already has a preferred node"),
     node!("heartbeat_ms", "MS", heartbeat_ms, |text| number(text, 1..=30_000)?).default("50")
         .means("The time between a leader's heartbeats"),
     node!("election_ms", "MIN-MAX", election_ms, |text| values::range(text)?).default("200-300")
-        .means("The election timeout in ms. If the leader is silent for MAX ms, an election starts after a random delay of up to \
-                MAX minus MIN. The timeout must exceed a round trip between members plus a few heartbeats. Slow disks do not \
-                need a longer timeout"),
+        .means("The two times, in ms, that decide when an election starts. A member that hears nothing from the leader first \
+                waits MAX ms. The member then waits an extra random time, between 0 and (MAX - MIN) ms, and starts an \
+                election. MAX must be longer than a round trip between members plus a few heartbeat intervals. You do not need \
+                higher values for slow disks"),
     node!("drain", "SECONDS", drain, |text| number(text, 0..=COUNT_MAX)?).default("40")
-        .means("The longest time for which a stopping node keeps serving clients that have an old route. Clients renew their \
-                routes every 30 s. The node stops sooner when no such client is left, and at once on a second signal"),
+        .means("The longest time for which a stopping node keeps serving clients whose route still points to this node. \
+                Clients renew their routes every 30 s. The node stops sooner if all these clients have left. A second stop \
+                signal stops the node at once"),
     node!("auto_finish_upgrade", switch, auto_finish_upgrade)
-        .means("Let this node, when it leads, finish an upgrade as soon as all members run the new release. You cannot roll back \
-                afterwards"),
+        .means("If this node is the leader, finish an upgrade automatically as soon as all members run the new release. You \
+                cannot roll back a finished upgrade"),
     node!("message_delay_level", "LIST", message_delay_level, |text| DelayLevels::parse(text)
             .map_err(|_| "1 to 64 durations in s, m, h or d, separated by spaces, such as \"1s 30s 5m\"")?)
         .list(" ").default(DEFAULT_LEVELS).rocketmq("messageDelayLevel")
         .means("The durations of the delay levels, in s, m, h or d. All nodes need the same list"),
     node!("dedup_window_ms", "MS", dedup.span, |text| Duration::from_millis(number(text, 0..=u64::MAX)?)).default("120000")
         .means("How long the broker remembers the unique keys of messages, so that a retried send is stored only once. With 0, \
-                every retry is stored"),
+                the broker stores every retried send again"),
     node!("dedup_window_keys", "PRODUCERS", dedup.producers, |text| number(text, 0..=u64::MAX)? as usize).default("20000")
-        .means("The number of producer processes whose latest unique keys the broker remembers. Each producer process takes 600 \
-                bytes"),
+        .means("The number of producer processes for which the broker remembers the unique keys of the latest messages. The \
+                broker needs 600 bytes for each producer process"),
     node!("threads", "NUMBER", threads, |text| Some(number(text, 1..=256)? as u16))
-        .means("The number of threads that serve the network. The default is one thread per processor, or one thread in total on \
-                a machine with two processors"),
+        .means("The number of threads that handle network traffic. The default is one thread per processor. On a machine with \
+                only two processors, the default is a single thread"),
     node!("log", "FILTER", log_filter, |text| logging::check_filter(text).map(|()| text.to_owned())?).default(logging::DEFAULT_FILTER)
         .means("The lowest level that is logged, for the whole program or for each Rust crate, such as `warn` or \
                 `info,raftmq_raft=debug`"),
@@ -317,7 +330,8 @@ static START_SETTINGS: &[Setting] = &[
     node!("histogram_topics", "LIST", histogram_topics, |text| values::topics(text)?).list(",")
         .means("Topics that get histograms of their own in the metrics, separated by commas"),
     node!("client_metrics_collector", "HOST:PORT", client_metrics_collector, |text| Some(values::host_and_port(text)?))
-        .means("An OpenTelemetry collector (OTLP over gRPC) to which gRPC clients are told to push their own metrics"),
+        .means("The address of an OpenTelemetry collector (OTLP over gRPC). The broker tells gRPC clients to push their own \
+                metrics to this collector"),
 
     node!("cluster", "NAME", cluster, |text| values::name(text)?).fixed().default("DefaultCluster").rocketmq("brokerClusterName")
         .means("The cluster's name"),

@@ -13,11 +13,11 @@ pub struct ListArchives {
     pub broker: Option<String>,
 }
 
-/// Allow a restored or recovered broker group to delete the expired objects that the old broker group has archived
+/// After a restore or a recovery, allow the new broker group to delete expired objects that the old broker group wrote to the archive
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOverArchive {
-    /// Only on this broker group. Default: all that have an archive
+    /// Only on this broker group. Default: all broker groups that have an archive
     #[arg(long)]
     pub broker: Option<String>,
 }

@@ -14,7 +14,7 @@ pub struct ListClients {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as version. Put - before the name to sort in descending order

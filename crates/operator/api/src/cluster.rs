@@ -33,7 +33,7 @@ pub struct SetMember {
     pub role: MemberRole,
     /// The old node, which leaves as soon as the new node is a voter
     pub replaces: Option<u64>,
-    /// Make the change even if too few of the remaining voters answer
+    /// Make the change even if too few of the remaining voters are reachable
     #[serde(default)]
     pub force: bool,
 }
@@ -62,7 +62,7 @@ pub struct FinishUpgrade {
     pub broker: String,
 }
 
-/// Move all leaders from a node to other nodes
+/// Transfer the leadership of every broker group that a node leads to other nodes
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct StepDown {

@@ -23,7 +23,7 @@ pub struct ListGroups {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as lag-in-time. Put - before the name to sort in descending order
@@ -31,7 +31,7 @@ pub struct ListGroups {
     pub sort: Option<String>,
 }
 
-/// Show a consumer group with its consumers, its lag and the reasons for it
+/// Show a consumer group with its consumers, its lag and the reasons for the lag
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct GetGroup {
@@ -50,7 +50,7 @@ pub struct CreateGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
-    /// The percentage of pops that begin at a topic's highest priority. Default: 100
+    /// The percentage of pop requests that read a topic's highest priority first. Default: 100
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
@@ -58,8 +58,8 @@ pub struct CreateGroup {
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
-    /// Create the consumer group as a lane of this base consumer group. The lane gets the messages that match its rule, and the base
-    /// consumer group gets the rest
+    /// Create the consumer group as a lane of this base group. The lane gets the messages that match the lane's rule, and the
+    /// base group gets all other messages
     #[arg(long, value_name = "BASE_GROUP")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_of: Option<String>,
@@ -67,7 +67,7 @@ pub struct CreateGroup {
     #[arg(long, value_name = "RULE")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_rule: Option<String>,
-    /// End the lane after this long without consumers, such as 10m. Default: never
+    /// End the lane when it has had no consumers for this time, such as 10m. Default: never
     #[arg(long, value_name = "DURATION")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_idle_time: Option<String>,
@@ -94,7 +94,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
-    /// The percentage of pops that begin at a topic's highest priority
+    /// The percentage of pop requests that read a topic's highest priority first
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
@@ -102,7 +102,7 @@ pub struct ChangeGroup {
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attributes: Vec<String>,
-    /// The most messages per second that all consumers of the consumer group get together. 0 removes the limit
+    /// The maximum number of messages per second for the whole consumer group. 0 removes the limit
     #[arg(long, value_name = "MESSAGES")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
@@ -110,7 +110,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
-    /// Let the consumer with this id finish its messages, and then give its queues to the other consumers
+    /// Drain the consumer with this id. The consumer finishes the messages that it already has, and then its queues go to the other consumers
     #[arg(long, value_name = "CLIENT_ID")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drain: Vec<String>,
@@ -118,19 +118,19 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "CLIENT_ID")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub undrain: Vec<String>,
-    /// The lane's new rule, which applies to messages stored from now on: a percentage such as 50%, or an SQL92 expression
+    /// The lane's new rule: a percentage such as 50%, or an SQL92 expression. The new rule applies only to messages that are stored from now on
     #[arg(long, value_name = "RULE")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_rule: Option<String>,
-    /// End the lane after this long without consumers, such as 10m; 0 means never
+    /// End the lane when it has had no consumers for this time, such as 10m. 0 means never
     #[arg(long, value_name = "DURATION")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_idle_time: Option<String>,
-    /// End the lane permanently, and give its unconsumed messages to its base consumer group
+    /// End the lane permanently, and give the lane's unconsumed messages to the base group
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_lane: bool,
-    /// Only on this broker group. Default: all that have the consumer group
+    /// Only on this broker group. Default: all broker groups that have the consumer group
     #[arg(long)]
     pub broker: Option<String>,
 }
@@ -151,7 +151,7 @@ pub struct DeleteGroup {
 pub struct ResetOffsets {
     pub group: String,
     pub topic: String,
-    /// The new position: `first`, `last`, a time such as 2026-03-01T14:30, an age such as 15m, or an offset in the given queue
+    /// The new position: `first`, `last`, a time such as 2026-03-01T14:30, an age such as 15m, or an offset in the queue that `queue` names
     #[arg(long, value_name = "POSITION")]
     pub to: String,
     /// Only this broker group
@@ -160,7 +160,7 @@ pub struct ResetOffsets {
     /// Only this queue
     #[arg(skip)]
     pub queue: Option<u32>,
-    /// Only this lite topic. The consumer group must be bound to the topic
+    /// Only this lite topic. The consumer group's attribute lite.bind.topic must name the parent topic
     #[arg(long, value_name = "NAME")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite_topic: Option<String>,
@@ -191,7 +191,7 @@ pub struct DeleteOffsets {
     pub topic: String,
 }
 
-/// Discard the deferred messages of a consumer group. A deferred message waits for a consumer whose subscription matches it
+/// Discard the deferred messages of a consumer group. A deferred message is a message that is waiting for a consumer with a matching subscription
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct DiscardDeferred {
@@ -201,7 +201,7 @@ pub struct DiscardDeferred {
     pub topic: Option<String>,
 }
 
-/// Forget the stopped consumers of a broadcasting consumer group, so that the removal of queues does not wait for them. If they return, they count as new consumers
+/// Forget the stopped consumers of a broadcasting consumer group. A change that removes queues then no longer waits for these consumers. A forgotten consumer that starts again counts as a new consumer
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetStopped {
@@ -248,7 +248,7 @@ pub struct GroupSummary {
     pub unordered_topics: Vec<String>,
 }
 
-/// A consumer group that gets a part of the messages of its base consumer group.
+/// A consumer group that gets a part of the messages of its base group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Lane {
     pub name: String,
@@ -258,7 +258,7 @@ pub struct Lane {
     /// The time without consumers after which the lane ends.
     pub idle_ms: Option<u64>,
     pub has_ended: bool,
-    /// True if the lane has ended and still has a lag. Only the list of a base consumer group's lanes sets this.
+    /// True if the lane has ended and still has a lag. Only the list of a base group's lanes sets this.
     #[serde(default)]
     pub is_handing_back: bool,
 }

@@ -9,7 +9,7 @@ use crate::table::{Cell, Link, Row};
 /// A new broker group has this many replicas, unless the operator names another number.
 pub const DEFAULT_REPLICAS: u32 = 3;
 
-/// Show which nodes have a replica of which broker group (the layout), and the progress of the last layout change
+/// Show the layout (the nodes that hold the replicas of each broker group), and the progress of the last layout change
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct GetLayout {}
@@ -23,7 +23,7 @@ pub struct AddBroker {
     /// The number of voters of the broker group. Default: 3
     #[arg(long)]
     pub replicas: Option<u32>,
-    /// The client port, which must be in the range of the nodes' setting group_ports. Default: the first free port
+    /// The client port of the new broker group. The port must be within the range that the node setting group_ports defines. Default: the first free port
     #[arg(long)]
     pub port: Option<u16>,
     /// Only show the plan
@@ -32,13 +32,13 @@ pub struct AddBroker {
     pub preview: bool,
 }
 
-/// Move the topics, delayed messages and dead letters of a broker group to the other broker groups. The broker group is deleted when its messages have been consumed
+/// Move the topics, delayed messages and dead letters of a broker group to the other broker groups. The retired broker group is deleted when its remaining messages have been consumed
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct RetireBroker {
     /// The name of the broker group
     pub broker: String,
-    /// The broker group that gets the topics which exist only on the retired broker group. Default: the first broker group
+    /// The destination for topics that exist only on the retired broker group. Default: the first broker group
     #[arg(long, value_name = "BROKER")]
     pub to: Option<String>,
     /// Delete the broker group even if it has no leader. All its messages are lost
@@ -51,7 +51,7 @@ pub struct RetireBroker {
     pub preview: bool,
 }
 
-/// Change the number of a topic's queues, while messages with the same key stay in order
+/// Change the number of a topic's queues, and keep messages with the same key in order
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ResizeTopic {
@@ -59,7 +59,7 @@ pub struct ResizeTopic {
     /// The new number of queues on each broker group that has the topic
     #[arg(long)]
     pub queues: u32,
-    /// Do not keep messages in order. Consumers then do not wait, and all queues keep getting messages
+    /// Do not keep messages in order. Consumers then do not wait for older messages to be consumed, and all queues keep getting messages during the change
     #[arg(long)]
     #[serde(default)]
     pub ignore_order: bool,
@@ -69,7 +69,7 @@ pub struct ResizeTopic {
     pub preview: bool,
 }
 
-/// Extend a topic to more broker groups, while messages with the same key stay in order
+/// Extend a topic to more broker groups, and keep messages with the same key in order
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct SpreadTopic {
@@ -78,7 +78,7 @@ pub struct SpreadTopic {
     #[arg(long, value_name = "BROKER", value_delimiter = ',')]
     #[serde(default)]
     pub to: Vec<String>,
-    /// Do not keep messages in order. Consumers then do not wait, and all queues keep getting messages
+    /// Do not keep messages in order. Consumers then do not wait for older messages to be consumed, and all queues keep getting messages during the change
     #[arg(long)]
     #[serde(default)]
     pub ignore_order: bool,
@@ -92,7 +92,7 @@ pub struct SpreadTopic {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct Rebalance {
-    /// First give each broker group at least this many voters
+    /// Before rebalancing, add replicas until each broker group has at least this many voters
     #[arg(long)]
     pub replicas: Option<u32>,
     /// Only show the plan
@@ -107,7 +107,7 @@ pub struct Rebalance {
 pub struct DecommissionNode {
     /// The id of the node
     pub node: u64,
-    /// If no other node can take a replica, continue with one replica fewer
+    /// If no other node can take over a replica, remove that replica anyway. Its broker group then has one replica fewer
     #[arg(long)]
     #[serde(default)]
     pub fewer_replicas: bool,

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::pending::Content;
 
-/// Choose whether a consumer group pulls or pops a topic. This applies to consumers that let the broker assign their queues
+/// Choose whether a consumer group pulls or pops a topic. The choice applies only to consumers that let the broker assign their queues
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct SetRequestMode {
@@ -31,7 +31,7 @@ pub struct ListInFlight {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as attempts. Put - before the name to sort in descending order
@@ -72,7 +72,7 @@ pub struct InFlightMessage {
 #[serde(deny_unknown_fields)]
 pub struct EndLease {
     pub group: String,
-    /// The topic that the list of messages in flight names
+    /// The topic, as the list of messages in flight shows it
     pub topic: String,
     pub broker: String,
     pub queue: u32,

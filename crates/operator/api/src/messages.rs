@@ -30,7 +30,7 @@ pub struct ListMessages {
     /// newest message first
     #[arg(long, value_name = "POSITION")]
     pub from: Option<String>,
-    /// Only messages that were stored up to this time or age
+    /// Only messages that were stored up to this time. You can also give an age, such as 15m for 15 minutes ago
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
     /// Only messages with this tag, or with one of several tags as in 'new || paid'
@@ -45,7 +45,7 @@ pub struct ListMessages {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as size. Put - before the name to sort in descending order
@@ -53,23 +53,23 @@ pub struct ListMessages {
     pub sort: Option<String>,
 }
 
-/// Find the newest messages with a key or an id
+/// Find the newest messages that have a given key or id
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct SearchMessages {
     /// A key that the producer has set
     #[arg(long)]
     pub key: Option<String>,
-    /// The message id, or the offset message id
+    /// The message id that the producer has set, or the offset message id that the broker has assigned
     #[arg(long)]
     pub id: Option<String>,
     /// Only this topic. Default: all
     #[arg(long)]
     pub topic: Option<String>,
-    /// Only messages that were stored since this time or age, such as 2026-03-01T14:30 or 15m
+    /// Only messages that were stored since this time, such as 2026-03-01T14:30. You can also give an age, such as 15m for 15 minutes ago
     #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
-    /// Only messages that were stored up to this time or age
+    /// Only messages that were stored up to this time. You can also give an age, such as 15m for 15 minutes ago
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
     /// List at most this many items
@@ -107,10 +107,10 @@ pub struct SendMessage {
     pub properties: Vec<String>,
     /// Deliver the message after this time, such as 30s or 2h
     pub delay: Option<String>,
-    /// The priority, 0 or higher, in a topic with message.type=PRIORITY. Messages with a higher priority are popped first
+    /// The priority of the message (0 or higher), for a topic with message.type=PRIORITY. Messages with a higher priority are popped first
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u32>,
-    /// The lite topic, in a topic with message.type=LITE
+    /// The lite topic to send to. The parent topic must have message.type=LITE
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite_topic: Option<String>,
 }
@@ -142,7 +142,7 @@ pub struct ListDeadLetters {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as topic. Put - before the name to sort in descending order
@@ -155,7 +155,7 @@ pub struct ListDeadLetters {
 #[serde(deny_unknown_fields)]
 pub struct ResendDeadLetters {
     pub group: String,
-    /// Dead letters as BROKER/QUEUE/OFFSET
+    /// The positions of the dead letters to resend, each as BROKER/QUEUE/OFFSET
     #[arg(value_name = "POSITION")]
     #[serde(default)]
     pub positions: Vec<String>,
@@ -336,7 +336,7 @@ pub struct Event {
     pub consumer: Option<String>,
     /// The message or copy that was stored at this time.
     pub message: Option<GetMessage>,
-    /// The lane or the base consumer group that gets the message instead of this consumer group.
+    /// The lane or the base group that gets the message instead of this consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// True if the message waits because it is deferred.
@@ -396,7 +396,7 @@ pub enum EventKind {
 pub struct Consumption {
     pub group: String,
     pub state: ConsumptionState,
-    /// The lane or the base consumer group that gets the message instead of this consumer group.
+    /// The lane or the base group that gets the message instead of this consumer group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// True if the message waits for a consumer whose subscription matches it.

@@ -34,7 +34,7 @@ pub struct ListDelayed {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as topic. Put - before the name to sort in descending order
@@ -42,13 +42,13 @@ pub struct ListDelayed {
     pub sort: Option<String>,
 }
 
-/// Cancel one delayed message, or all messages of a topic that wait for a delivery time
+/// Cancel one delayed message, or all of a topic's delayed messages that were sent with a delivery time
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct CancelDelayed {
     /// The topic. You can also name a topic that was deleted
     pub topic: String,
-    /// Only the message with this id, as the list shows it. With an id, you can also cancel a message that has a delay level
+    /// Only the message with this id, as the list of delayed messages shows it. To cancel a message that was sent with a delay level, you must give its id
     #[arg(long)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
@@ -73,7 +73,7 @@ impl Cancelled {
     }
 }
 
-/// List the messages that wait to be delivered to a consumer group again
+/// List the messages of a consumer group that are waiting for a retry
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListRetries {
@@ -81,7 +81,7 @@ pub struct ListRetries {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as retries. Put - before the name to sort in descending order
@@ -119,7 +119,7 @@ pub struct ListTransactions {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as checks. Put - before the name to sort in descending order

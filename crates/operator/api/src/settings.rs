@@ -14,7 +14,7 @@ pub const TOPIC_RESERVE_TIME: &str = "reserve.time";
 /// In a preview, this value stands for the removal of an attribute.
 pub const REMOVED_ATTRIBUTE: &str = "none";
 
-/// List the settings of the broker groups and of the answering node, with their origins and defaults
+/// List the settings of the broker groups and of the node to which you connect. The list shows each default, and where each value was set
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListSettings {
@@ -51,9 +51,9 @@ pub struct PreviewSetting {
     pub value: String,
     /// Only on this broker group. Default: all
     pub broker: Option<String>,
-    /// The topic, if the key is the topic attribute retention.ms or reserve.time. The value none removes the attribute
+    /// The topic, if `key` is the topic attribute retention.ms or reserve.time. To preview the removal of the attribute, set `value` to none
     pub topic: Option<String>,
-    /// The topic's new reserve.time, if that changes together with retention.ms
+    /// The new value of the topic attribute reserve.time, if you change reserve.time and retention.ms together
     pub reserve_time: Option<String>,
 }
 

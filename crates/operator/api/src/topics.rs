@@ -36,7 +36,7 @@ pub struct ListTopics {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as messages. Put - before the name to sort in descending order
@@ -132,7 +132,7 @@ pub struct ChangeTopic {
     #[arg(long = "attribute", value_name = "NAME=VALUE")]
     #[serde(default)]
     pub attributes: Vec<String>,
-    /// Only on this broker group. Default: all that have the topic
+    /// Only on this broker group. Default: all broker groups that have the topic
     #[arg(long)]
     pub broker: Option<String>,
 }

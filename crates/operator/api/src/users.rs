@@ -29,7 +29,7 @@ pub struct ListUsers {
     /// List at most this many items
     #[arg(long)]
     pub limit: Option<u32>,
-    /// Continue at this position, which the previous page returned
+    /// Continue the list at this position. The previous page of the list gives the position
     #[arg(long)]
     pub after: Option<String>,
     /// Sort by this column of the table, such as role. Put - before the name to sort in descending order
@@ -61,10 +61,10 @@ pub struct PutUser {
     pub role: Option<UserRole>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// Rules such as `Topic:orders=Pub,Sub`. They replace the earlier permissions for their resources
+    /// Rules that allow actions, such as `Topic:orders=Pub,Sub`. Each rule replaces the user's earlier permissions for the same resource
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<String>,
-    /// Rules in the same form as `allow`. An earlier denial stays until `allow` names its action, or `revoke` names its resource
+    /// Rules that deny actions, in the same form as `allow`. An earlier denial stays until you allow the denied action with `allow`, or name the resource in `revoke`
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<String>,
     /// The resources whose permissions and denials are removed
@@ -142,7 +142,7 @@ pub enum UserRole {
     /// No access to the HTTP API and the web UI
     #[default]
     None,
-    /// Read states and metrics
+    /// Read the cluster's state and its metrics
     View,
     /// Also change settings, transfer leadership and end transactions
     Operate,
