@@ -224,7 +224,7 @@ fn copy_never_takes_away_the_last_super_user() {
         log.lines().any(|line| line.contains("no-users") && line.contains("raftmq user copy --from NAME"))
     });
     let copy = format!("user copy --from broker-c --addr {}", cluster.address(1, PortKind::Admin));
-    let refusal = "broker-c has no enabled super user, so the copy would leave broker-a without one";
+    let refusal = "broker-c has no enabled super user, so the copy would leave broker-a without a super user";
     cluster.folder.expect(&copy, 6, refusal);
     cluster.manage(1, "user add owner --role own --broker broker-c");
     cluster.manage(1, "user set owner --enabled false --broker broker-c");

@@ -84,7 +84,7 @@ impl Site {
         self.group.kill_all().unwrap();
         (1..=3).for_each(|node| self.group.remove_node_dir(node).unwrap());
         let restore = format!("restore copy --dir {}", self.group.node(1).dir().display());
-        self.folder.expect(&restore, 0, "node 1 is the only member of the new group");
+        self.folder.expect(&restore, 0, "node 1 is the only member of the new broker group");
         self.folder.expect(&restore, 1, "is not empty");
         self.group.start_node(1).unwrap();
         self.group.wait_ready(TIMEOUT).unwrap();
@@ -384,7 +384,7 @@ fn corrupt_entry_is_explained_and_backed_up_from_another_member() {
     assert!(std::io::read_to_string(stream).unwrap().starts_with("HTTP/1.1 403"));
     let dir = site.group.node(1).dir().to_owned();
     let log = |action: &str| format!("log {action} --dir {}", dir.display());
-    site.folder.expect(&log("verify"), 1, "in use by another process: stop its node");
+    site.folder.expect(&log("verify"), 1, "in use by another process: stop the node that uses this directory");
     site.folder.expect("log verify --dir .", 1, "not the data directory of a member");
     site.group.kill_node(1).unwrap();
     site.folder.expect(&log("verify"), 0, "100 messages");
