@@ -263,8 +263,8 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
     if let Some(other) = complete.as_ref().filter(|complete| complete.group_id != group_id) {
         bail!(
             "{} has a backup of the broker group {}, but this broker group has the id {group_id}. A \
-             restored or recovered broker group gets a new id and needs a new backup, so give it another \
-             place for its backup",
+             restored or recovered broker group gets a new id and needs a new backup, so choose \
+             another location",
             location.name(),
             other.group_id
         );

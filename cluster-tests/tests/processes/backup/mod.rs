@@ -170,7 +170,7 @@ fn backup_under_load_restores_messages_offsets_timers_and_transactions() {
     assert!(!site.client("receive Orders", "first").contains("undecided"));
     site.manage("transaction commit broker-a/0 --yes", "");
     wait_until("the committed message", || site.client("receive Orders", "").contains("undecided"));
-    site.folder.expect(&format!("backup copy {}", site.admin(1)), 1, "give it another place");
+    site.folder.expect(&format!("backup copy {}", site.admin(1)), 1, "choose another location");
 }
 
 #[test]
