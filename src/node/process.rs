@@ -294,7 +294,10 @@ mod tests {
         let reached = |line: &str| read_secret(&args(line), &*World::system().disk);
         assert_eq!(reached("").unwrap(), None);
         assert_eq!(reached("--raft 0.0.0.0:1 --no-secret").unwrap(), None);
-        for (line, why) in [("--raft 0.0.0.0:1", "from other hosts without authentication"), ("--secret-file /no/such", "no file")] {
+        for (line, why) in [
+            ("--raft 0.0.0.0:1", "from other hosts without authentication"),
+            ("--secret-file /no/such", "no file"),
+        ] {
             let error = reached(line).unwrap_err().to_string();
             assert!(error.contains(why), "{line}: {error}");
         }

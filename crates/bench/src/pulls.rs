@@ -117,7 +117,11 @@ mod tests {
     fn records_are_counted_and_must_be_consecutive() {
         assert_eq!(count_records(&encode_records(&[]), 5), Ok(0));
         assert_eq!(count_records(&encode_records(&[5, 6, 7]), 5), Ok(3));
-        assert!(count_records(&encode_records(&[5, 7]), 5).unwrap_err().contains("offset 7, but expected queue offset 6"));
+        assert!(
+            count_records(&encode_records(&[5, 7]), 5)
+                .unwrap_err()
+                .contains("offset 7, but expected queue offset 6")
+        );
         assert!(count_records(&encode_records(&[4]), 5).is_err());
         let whole = encode_records(&[5, 6]);
         for len in (1..whole.len()).filter(|len| *len != whole.len() / 2) {

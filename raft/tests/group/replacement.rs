@@ -105,7 +105,9 @@ async fn member_is_not_replaced_by_a_voter_that_does_not_answer() {
     let desired_roles =
         [(stopped_node, DesiredRole::Voter), (present, DesiredRole::UntilReplaced(stopped_node))];
     match first.set_desired_roles(&desired_roles, false).await {
-        Err(ProposeError::Refused(reason)) => assert!(reason.contains("1 of the 2 remaining voters"), "{reason}"),
+        Err(ProposeError::Refused(reason)) => {
+            assert!(reason.contains("1 of the 2 remaining voters"), "{reason}")
+        }
         other => panic!("{other:?}"),
     }
     stop_all(&groups).await;

@@ -313,7 +313,10 @@ async fn feature_level_rises_once_every_member_supports_it() {
         Err(ProposeError::FeatureNotEnabled(missing)) => missing.to_string(),
         other => panic!("{other:?}"),
     };
-    assert!(reason.contains("needs feature level 2") && reason.contains("node 1 supports only feature level 1"), "{reason}");
+    assert!(
+        reason.contains("needs feature level 2") && reason.contains("node 1 supports only feature level 1"),
+        "{reason}"
+    );
     let (mut with_change, outcome) = batch(0, &bodies("a", 1));
     with_change.change = Some(MessageTable::change(&SumCommand::Double));
     with_change.term = Some(first.watch_role().borrow().term);

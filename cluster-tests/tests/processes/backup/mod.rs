@@ -384,7 +384,11 @@ fn corrupt_entry_is_explained_and_backed_up_from_another_member() {
     assert!(std::io::read_to_string(stream).unwrap().starts_with("HTTP/1.1 403"));
     let dir = site.group.node(1).dir().to_owned();
     let log = |action: &str| format!("log {action} --dir {}", dir.display());
-    site.folder.expect(&log("verify"), 1, "in use by another process: stop the node that uses this directory");
+    site.folder.expect(
+        &log("verify"),
+        1,
+        "in use by another process: stop the node that uses this directory",
+    );
     site.folder.expect("log verify --dir .", 1, "not the data directory of a member");
     site.group.kill_node(1).unwrap();
     site.folder.expect(&log("verify"), 0, "100 messages");

@@ -77,7 +77,11 @@ fn new_light_queue_and_its_readers_have_no_part_in_the_messages_of_a_deleted_one
     assert!(!readers(0).contains("doors"));
     let found = shop.expect("message search --topic %LMQ%a --key door", "after");
     assert!(!found.contains("before"), "{found}");
-    shop.folder.expect(&format!("message show %LMQ%a broker-a/0/1 --addr {}", shop.address), 3, "Name that topic");
+    shop.folder.expect(
+        &format!("message show %LMQ%a broker-a/0/1 --addr {}", shop.address),
+        3,
+        "Name that topic",
+    );
 }
 
 #[test]

@@ -202,7 +202,10 @@ mod tests {
             1 => archive(report).unconfirmed_bytes = Some(100),
             _ => archive(report).problems.push("no owner".into()),
         });
-        assert!(found.len() == 2 && found[1].contains("100 B of the log to the archive, but no other voter"), "{found:?}");
+        assert!(
+            found.len() == 2 && found[1].contains("100 B of the log to the archive, but no other voter"),
+            "{found:?}"
+        );
     }
 
     #[test]

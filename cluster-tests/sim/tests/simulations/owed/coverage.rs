@@ -61,7 +61,8 @@ fn attributes() -> Vec<String> {
     let rows = table.lines().map(str::trim_start).filter_map(|line| {
         line.strip_prefix("name: ").or_else(|| Some(line.strip_prefix("Attribute::")?.split_once('(')?.1))
     });
-    let names = rows.filter_map(|row| row.trim_start().split(',').next()).filter(|name| !name.starts_with('&'));
+    let names =
+        rows.filter_map(|row| row.trim_start().split(',').next()).filter(|name| !name.starts_with('&'));
     let spell = |name: &str| match name.split_once("::") {
         Some((module, constant)) => {
             let (_, constants) = CONSTANTS.iter().find(|(known, _)| *known == module).unwrap();
