@@ -103,8 +103,7 @@ impl LocalMember {
         let cursor =
             list.after.as_deref().map(|after| Cursor::parse(after, Direction::OldestFirst)).transpose()?;
         let wanted = Wanted { topic: list.topic.as_deref(), key: list.key.as_deref() };
-        let found = wanted.key.map(|key| self.all_waiting_with_key(&DELAY_TOPICS, key));
-        let pages = match found.transpose()?.flatten() {
+        let pages = match self.all_waiting_with_key(&DELAY_TOPICS, wanted.key)? {
             Some(found) => vec![self.page_of_found(&found, wanted, list.after.as_ref(), size)],
             None => self.pages_of_delayed(wanted, cursor, size)?,
         };

@@ -22,8 +22,7 @@ impl LocalMember {
         let first = first_offset_after(list.after.as_deref(), self.name())?;
         let group = list.group.as_deref();
         let wanted = Wanted { topic: None, key: list.key.as_deref() };
-        let found = wanted.key.map(|key| self.all_waiting_with_key(&[TRANS_HALF_TOPIC], key));
-        let pending = if let Some(found) = found.transpose()?.flatten() {
+        let pending = if let Some(found) = self.all_waiting_with_key(&[TRANS_HALF_TOPIC], wanted.key)? {
             self.transactions_among(&found, group, first, size + 1)?
         } else {
             let max = if wanted.is_everything() { size + 1 } else { SCANNED_MESSAGES_MAX };

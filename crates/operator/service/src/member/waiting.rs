@@ -48,13 +48,14 @@ impl LocalMember {
         Ok(all)
     }
 
-    /// Returns every message with a key or an id that still waits in these topics. Returns `None` if the key is so common that
-    /// a page is cheaper to find among all waiting messages.
+    /// Returns every message with a key or an id that still waits in these topics. Returns `None` without a key, and if the key is
+    /// so common that a page is cheaper to find among all waiting messages.
     pub(super) fn all_waiting_with_key(
         &self,
         topics: &[&str],
-        key: &str,
+        key: Option<&str>,
     ) -> Result<Option<Vec<LogSlice>>, Problem> {
+        let Some(key) = key else { return Ok(None) };
         for topic in topics {
             let query = KeyQuery {
                 topic: (*topic).to_owned(),
