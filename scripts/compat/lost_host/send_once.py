@@ -9,6 +9,5 @@ ANSWER_SECONDS = 5
 if __name__ == "__main__":
     address, topic = sys.argv[1:]
     answer = remoting.call_once(address, remoting.send(topic, 0, b"text"), ANSWER_SECONDS)
-    if answer.code != remoting.SUCCESS:
-        sys.exit(f"the send to {address} has failed with code {answer.code}: {answer.remark}")
+    remoting.check_answer(answer)
     print(answer.fields["msgId"])
