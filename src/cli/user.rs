@@ -58,7 +58,7 @@ enum UserAction {
         /// Replace the secret by a random one, and print the token
         #[arg(long, conflicts_with = "secret_from_stdin")]
         new_secret: bool,
-        /// Whether the user may log in
+        /// The user can log in only while this is true
         #[arg(long, value_name = "true|false")]
         enabled: Option<bool>,
         /// Remove the permissions and the denials for a resource

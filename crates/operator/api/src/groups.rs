@@ -46,7 +46,7 @@ pub struct CreateGroup {
     /// The number of retries after which a message becomes a dead letter, unless the consumer sets its own limit. Default: 16
     #[arg(long)]
     pub max_retries: Option<u32>,
-    /// Whether gRPC consumers get the messages of each queue in order. Default: false
+    /// If this is true, gRPC consumers get the messages of each queue in order. Default: false
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
@@ -81,16 +81,16 @@ pub struct CreateGroup {
 #[serde(deny_unknown_fields)]
 pub struct ChangeGroup {
     pub group: String,
-    /// Whether the consumer group may receive messages
+    /// The consumer group receives messages only while this is true
     #[arg(long, value_name = "true|false")]
     pub enabled: Option<bool>,
-    /// Whether the consumer group may consume in broadcasting mode
+    /// The consumer group may consume in broadcasting mode only while this is true
     #[arg(long, value_name = "true|false")]
     pub may_broadcast: Option<bool>,
     /// The number of retries after which a message becomes a dead letter, unless the consumer sets its own limit
     #[arg(long)]
     pub max_retries: Option<u32>,
-    /// Whether gRPC consumers get the messages of each queue in order
+    /// If this is true, gRPC consumers get the messages of each queue in order
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
@@ -106,7 +106,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "MESSAGES")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<u32>,
-    /// Whether delivery is paused. Paused consumers get no messages and no errors
+    /// Delivery is paused while this is true. Paused consumers get no messages and no errors
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,

@@ -59,7 +59,7 @@ pub struct CreateTopic {
     /// The number of queues on each broker group. Default: 8
     #[arg(long)]
     pub queues: Option<u32>,
-    /// What clients may do with the topic. Default: both
+    /// The permission decides if clients may read the topic, write to it, or do both. Default: both
     #[arg(long)]
     pub permission: Option<TopicPermission>,
     /// Mark the topic as ordered
@@ -122,10 +122,10 @@ pub struct ChangeTopic {
     /// The number of queues on each broker group to which producers send
     #[arg(long)]
     pub write_queues: Option<u32>,
-    /// What clients may do with the topic
+    /// The permission decides if clients may read the topic, write to it, or do both
     #[arg(long)]
     pub permission: Option<TopicPermission>,
-    /// Whether the topic is marked as ordered
+    /// If this is true, the topic is marked as ordered
     #[arg(long, value_name = "true|false")]
     pub ordered: Option<bool>,
     /// An attribute as NAME=VALUE. NAME= removes the attribute
