@@ -14,7 +14,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `pace` | the intervals of the scans |
+//! | `pace` | the intervals of the scans and of the census |
 //! | `survey` | the inputs of one scan |
 //! | `scan`, `topics`, `archived` | find what expires: segments, topics in the log, and topics in the archive |
 //! | `checks` | the second look before each expiry |
@@ -46,7 +46,7 @@ use parking_lot::Mutex;
 use raftmq_archive::{CatalogCommand, RescueCommand};
 use raftmq_raft::{Change, DiskReport, Purpose, Table};
 use raftmq_world::{Clock, Threads};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::env::BrokerEnv;
 use crate::error::{Error, LimitReached, NotServing};
@@ -68,8 +68,8 @@ use carrier::Carrier;
 use census::Census;
 use full_disks::{FullDisk, FullDisks, ScanTime, VoterDisks};
 use needed_messages::{count_archived_in_children, count_unconsumed};
-use pace::grows_fast;
 pub(crate) use pace::scan_interval;
+use pace::{census_step_bytes, grows_fast};
 use scan::{ExpiryDecision, ExpiryStep};
 use survey::Survey;
 
@@ -106,6 +106,8 @@ pub struct Retention {
     threads: Arc<dyn Threads>,
     /// Notified when an operator requests a scan. Such a scan also deletes segments outside the hours set by `deleteWhen`.
     clean_requested: Notify,
+    /// Only one census runs at a time, so that an older count cannot replace a newer count.
+    census_turn: tokio::sync::Mutex<()>,
     status: Mutex<RetentionStatus>,
 }
 
@@ -157,6 +159,7 @@ impl Retention {
             clock,
             threads,
             clean_requested: Notify::new(),
+            census_turn: tokio::sync::Mutex::new(()),
             status: Mutex::default(),
         }
     }
@@ -221,13 +224,39 @@ impl Retention {
 
     /// Scans periodically until the task is aborted.
     pub async fn run(&self, transactions: &Transactions) {
+        let open = transactions.open_transactions();
+        tokio::join!(self.scan_periodically(&open), self.take_census_as_log_grows(&open));
+    }
+
+    /// A burst of pending messages can fill the disk between two scans, and would then leave no space to carry them.
+    async fn take_census_as_log_grows(&self, open: &OpenTransactions) {
+        let store = self.replica.store();
+        let mut counted_end = store.dispatched_physical_offset();
+        loop {
+            let disk = store.disk_state();
+            let free_bytes = disk.map_or(u64::MAX, |disk| disk.usage.free.max(disk.reserve_bytes));
+            let step_bytes = census_step_bytes(free_bytes, store.log().segment_bytes());
+            let (sender, dispatched) = oneshot::channel();
+            let callback = Box::new(move |result| drop(sender.send(result)));
+            store.notify_when_dispatched(counted_end + step_bytes, callback);
+            match dispatched.await {
+                Ok(Ok(())) => {
+                    counted_end = store.dispatched_physical_offset();
+                    self.take_census(open).await;
+                }
+                // The store has stopped, or has too many waiting callers.
+                _ => tokio::time::sleep(URGENT_SCAN_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn scan_periodically(&self, open: &OpenTransactions) {
         let mut history = ScanHistory::default();
         let log = self.replica.store().log();
         let mut previous_time = self.clock.monotonic();
         let mut previous_end = log.end();
-        let open = transactions.open_transactions();
         let mut paused_term = None;
-        self.take_census(&open).await;
+        self.take_census(open).await;
         loop {
             let now = self.clock.monotonic();
             let end = log.end();
@@ -238,14 +267,14 @@ impl Retention {
                 || !history.full_disks.is_empty();
             let settings = self.dynamic_config.current().retention.clone();
             let is_requested = self.wait_for_scan(&settings, is_urgent).await;
-            self.take_census(&open).await;
+            self.take_census(open).await;
             let Ok(leadership) = Leadership::current(&self.replica) else { continue };
             let term = leadership.term();
             if settings.is_paused && paused_term.replace(term) != Some(term) {
                 tracing::info!("nothing expires until `raftmq settings set expiry_paused false`");
             }
             if is_requested || self.clock.monotonic() >= history.rests_until {
-                Box::pin(self.scan(leadership, is_requested, &open, &mut history)).await;
+                Box::pin(self.scan(leadership, is_requested, open, &mut history)).await;
             }
         }
     }
@@ -311,6 +340,7 @@ impl Retention {
 
     /// Counts the pending messages. If they cannot be read now, the last count stays.
     async fn take_census(&self, open: &OpenTransactions) {
+        let _turn = self.census_turn.lock().await;
         let timers = self.timers.clone();
         let open = open.clone();
         if let Ok(census) = self.carrier.read(move |replica| Census::take(replica, &timers, &open)).await {
@@ -353,7 +383,7 @@ impl Retention {
         let before = std::mem::replace(&mut self.status.lock().hold, hold.clone());
         let is_new = |hold: &RetentionHold| before.is_none_or(|before| before.by != hold.by);
         if let Some(RetentionHold { physical_offset, by, .. }) = hold.filter(is_new) {
-            tracing::info!(physical_offset, "expired messages are kept, as their segment contains {by}");
+            tracing::info!(physical_offset, "expired messages are kept, because their segment contains {by}");
         }
     }
 
@@ -568,6 +598,7 @@ fn log_early_deletion(
     tracing::warn!(
         event = "early-deletion",
         physical_offset,
-        "messages are deleted before their time, as the disk of node {node} is {used} % full and {reason}"
+        "messages are deleted before their time, because the disk of node {node} is {used} % full and \
+         {reason}"
     );
 }

@@ -1,4 +1,4 @@
-//! The intervals at which the leader scans for expired messages.
+//! The intervals at which the leader scans for expired messages, and at which every member counts the pending ones.
 
 use std::time::Duration;
 
@@ -8,6 +8,10 @@ const RETENTION_SCAN_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// `SCAN_INTERVAL_MIN`.
 const SCAN_INTERVAL_DIVISOR: u32 = 8;
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(200);
+/// Pending messages that are not counted yet take at most the free space divided by this number.
+const UNCOUNTED_SPACE_DIVISOR: u64 = 8;
+/// A full disk must not cause a census for each entry.
+const CENSUS_STEP_BYTES_MIN: u64 = 4096;
 
 /// Returns true if a log that has grown by `bytes` in `time` fills a good part of a segment between two ordinary scans. A scan
 /// could then expire several segments, of which a member recycles only one. Deleting the others slows the disk down.
@@ -19,6 +23,12 @@ pub(super) fn grows_fast(bytes: u64, time: Duration, segment_bytes: u64) -> bool
 /// Returns the interval of scans for a retention time.
 pub(crate) fn scan_interval(retention_time: Duration) -> Duration {
     RETENTION_SCAN_INTERVAL_MAX.min(retention_time / SCAN_INTERVAL_DIVISOR).max(SCAN_INTERVAL_MIN)
+}
+
+/// Returns the growth of the log after which the pending messages are counted again. It is at most a segment, because other
+/// programs can take the free space meanwhile.
+pub(super) fn census_step_bytes(free_bytes: u64, segment_bytes: u64) -> u64 {
+    (free_bytes / UNCOUNTED_SPACE_DIVISOR).min(segment_bytes).max(CENSUS_STEP_BYTES_MIN)
 }
 
 #[cfg(test)]
