@@ -39,6 +39,7 @@ fn list_fails_instead_of_hiding_a_damaged_message_and_the_ones_behind_it() {
             client.write_all(&encode_request(request::SEND_MESSAGE_V2, &fields, body)).unwrap();
             assert_eq!(receive_reply(&mut client, &mut Default::default()).unwrap().code, 0);
         };
+        send(0, "UNIQ_KEY=id1;", b"the original");
         for (id, body) in [b"first", DAMAGED_BODY, b"last"].into_iter().enumerate() {
             send(sys_flag, &format!("UNIQ_KEY=id{id};KEYS=shared;{properties}"), body);
         }
@@ -56,6 +57,9 @@ fn list_fails_instead_of_hiding_a_damaged_message_and_the_ones_behind_it() {
             let answer = api(admin, &format!("GET /{path}"), &Value::Null);
             assert!(answer.status >= 500 && answer.body.contains("corrupt"), "{path}: {}", answer.body);
         }
+        // A message in a delay level could be a retry of the original, for a consumer group that has no offset.
+        let original = api(admin, "GET /topics/Orders/messages/broker-a/0/0", &Value::Null).body;
+        assert_eq!(original.contains(r#""kind":"unknown""#), properties.starts_with("DELAY"), "{original}");
         stop(node);
     }
 }

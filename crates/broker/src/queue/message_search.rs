@@ -66,7 +66,20 @@ pub fn has_key(record: &RecordView<'_>, key: &str) -> bool {
     record.property(names::UNIQ_KEY).into_iter().chain(keys).any(|known| known == key)
 }
 
-/// The result of [`MessageSearch::find_all`].
+/// The entries that the index has for a query.
+pub struct KeyHits {
+    query: KeyQuery,
+    positions: Vec<u64>,
+}
+
+impl KeyHits {
+    /// Returns true if the index may have further entries for the key.
+    pub fn is_partial(&self) -> bool {
+        self.positions.len() == self.query.max
+    }
+}
+
+/// The result of [`MessageSearch::read_all`].
 #[derive(Default)]
 pub struct KeyedMessages {
     pub messages: Vec<LogSlice>,
@@ -87,31 +100,31 @@ impl MessageSearch {
         self.find_where(query, |_| true)
     }
 
-    /// Returns true if the index has at least `query.max` entries for a key, so that [`Self::find_all`] would return only a part.
-    /// Reads no message.
+    /// Looks up the newest `query.max` entries that the index has for a key. Reads no message.
     ///
     /// # Errors
     /// The index cannot be read.
-    pub fn is_common(&self, query: &KeyQuery) -> Result<bool, Error> {
-        Ok(self.index_hits(query, &query.topic, query.stored_ms, query.max)?.len() == query.max)
+    pub fn look_up(&self, query: KeyQuery) -> Result<KeyHits, Error> {
+        let positions = self.index_hits(&query, &query.topic, query.stored_ms, query.max)?;
+        Ok(KeyHits { query, positions })
     }
 
-    /// Returns the wanted messages behind the newest `query.max` entries that the index has for a key, newest first.
+    /// Returns the wanted messages behind these entries of the index, and the carried ones with the same key, newest first.
     /// Blocks on the disk.
     ///
     /// # Errors
     /// The index or one of these messages cannot be read now.
-    pub fn find_all(
+    pub fn read_all(
         &self,
-        query: &KeyQuery,
+        hits: &KeyHits,
         is_wanted: impl Fn(&RecordView<'_>) -> bool,
     ) -> Result<KeyedMessages, Error> {
         let is_wanted = |slice: &LogSlice| RecordView::parse(slice).is_ok_and(|record| is_wanted(&record));
-        let hits = self.index_hits(query, &query.topic, query.stored_ms, query.max)?;
-        let mut is_partial = hits.len() == query.max;
+        let query = &hits.query;
+        let mut is_partial = hits.is_partial();
         let mut found = Vec::new();
-        for position in hits {
-            found.extend(self.matching_record(query, position)?.filter(is_wanted));
+        for position in &hits.positions {
+            found.extend(self.matching_record(query, *position)?.filter(is_wanted));
         }
         if self.replica.state().carried.has_topic(&query.topic) {
             let hits = self.index_hits(query, PARCEL_TOPIC, (query.stored_ms.0, i64::MAX), query.max)?;

@@ -26,8 +26,8 @@ pub struct ListMessages {
     /// Only this lite topic of the topic
     #[arg(long, value_name = "NAME")]
     pub lite_topic: Option<String>,
-    /// Where to start: `first`, a queue offset, a time such as 2026-03-01T14:30, or an age such as 15m. Default: `last`, which lists the
-    /// newest message first
+    /// Where to start: `first`, `last`, a queue offset, a time such as 2026-03-01T14:30, or an age such as 15m. The default
+    /// is `last`, which lists the messages from newest to oldest
     #[arg(long, value_name = "POSITION")]
     pub from: Option<String>,
     /// Only messages that were stored up to this time. You can also give an age, such as 15m for 15 minutes ago
@@ -387,7 +387,7 @@ pub enum EventKind {
     Consumed,
     Filtered,
     Waiting,
-    /// Events of this consumer group may be missing.
+    /// Events may be missing. If the event names a consumer group, only the events of that consumer group are affected.
     Unknown,
 }
 

@@ -7,6 +7,7 @@ use raftmq_message::RecordView;
 
 use super::local::LocalMember;
 use super::messages::BODY_BYTES_MAX;
+use super::timeline::event;
 use super::topics::LISTED_GROUPS_MAX;
 
 impl LocalMember {
@@ -50,7 +51,8 @@ impl LocalMember {
         // The later copies of a retry may be those of other groups.
         let original =
             view.as_ref().filter(|_| !topic.starts_with('%') && !self.server.is_system_topic(topic));
-        let mut groups = original.map(|message| self.groups_with_copies(message)).unwrap_or_default();
+        let with_copies = original.map(|message| self.groups_with_copies(message)).unwrap_or_default();
+        let mut groups = with_copies.names;
         let replica = self.broker().replica();
         let is_for_others = |group: &str| {
             is_bound(replica, group, topic)
@@ -67,7 +69,8 @@ impl LocalMember {
             }
         }
         let consumption: Vec<_> = groups.into_iter().map(consumption).collect();
-        let timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
+        let mut timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
+        timeline.extend(with_copies.is_partial.then(|| event(EventKind::Unknown, None)));
         Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })
     }
 }

@@ -26,7 +26,15 @@ const COPY_CANDIDATES_MAX: usize = 1024;
 /// The search for the record that has waited for a delay level reads this many messages.
 const SCHEDULED_CANDIDATES_MAX: usize = 16;
 
-fn event(kind: EventKind, time_ms: Option<i64>) -> Event {
+/// The consumer groups that have sent a message back.
+#[derive(Default)]
+pub(super) struct GroupsWithCopies {
+    pub(super) names: BTreeSet<String>,
+    /// True if a search has failed or was cut short, so that further consumer groups may have copies.
+    pub(super) is_partial: bool,
+}
+
+pub(super) fn event(kind: EventKind, time_ms: Option<i64>) -> Event {
     Event { kind, time_ms, ..Event::default() }
 }
 
@@ -56,12 +64,15 @@ impl LocalMember {
     }
 
     /// Returns the consumer groups that have sent a message back, as these need have no offset in its topic.
-    pub(super) fn groups_with_copies(&self, message: &RecordView<'_>) -> BTreeSet<String> {
-        let Some(key) = message.property(names::UNIQ_KEY) else { return BTreeSet::new() };
+    pub(super) fn groups_with_copies(&self, message: &RecordView<'_>) -> GroupsWithCopies {
+        let Some(key) = message.property(names::UNIQ_KEY) else { return GroupsWithCopies::default() };
+        let mut is_partial = false;
         let mut archive = ArchiveSearch::default();
         let mut find = |topic: &str, count| {
             let query = KeyQuery::since(message, topic, key, count);
-            let mut found = self.broker().message_search().find(&query).unwrap_or_default();
+            let found = self.broker().message_search().find(&query);
+            is_partial |= found.is_err();
+            let mut found = found.unwrap_or_default();
             archive.add_by_key(self.broker().replica(), &query, &mut found);
             found
         };
@@ -75,11 +86,13 @@ impl LocalMember {
         for topic in self.state().topics.all() {
             groups.extend(owner(&topic.name).filter(|_| !find(&topic.name, 1).is_empty()));
         }
+        groups.retain(|group| self.existing_group(group).is_ok());
         groups.retain(|group| {
-            self.existing_group(group).is_ok()
-                && self.copies_of(group, message).is_some_and(|copies| !copies.is_empty())
+            let copies = self.copies_of(group, message);
+            is_partial |= copies.is_none();
+            copies.is_some_and(|copies| !copies.is_empty())
         });
-        groups
+        GroupsWithCopies { names: groups, is_partial: is_partial || archive.gap().is_some() }
     }
 
     fn arrival_events(&self, message: &RecordView<'_>) -> Vec<Event> {

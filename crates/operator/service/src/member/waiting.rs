@@ -2,7 +2,7 @@
 
 use raftmq_api::Problem;
 use raftmq_broker::produce::delay::waiting::still_waits;
-use raftmq_broker::queue::message_search::{KeyQuery, KeyedMessages};
+use raftmq_broker::queue::message_search::{KeyHits, KeyQuery, KeyedMessages};
 use raftmq_message::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
 use raftmq_store::LogSlice;
@@ -35,13 +35,34 @@ impl LocalMember {
         stored_ms: (i64, i64),
         max: usize,
     ) -> Result<KeyedMessages, Problem> {
+        self.read_waiting(topics, key, &self.look_up(topics, key, stored_ms, max)?)
+    }
+
+    fn look_up(
+        &self,
+        topics: &[&str],
+        key: &str,
+        stored_ms: (i64, i64),
+        max: usize,
+    ) -> Result<Vec<KeyHits>, Problem> {
+        let existing = topics.iter().filter(|name| self.state().topics.has(name));
+        let queries = existing.map(|topic| KeyQuery {
+            topic: (*topic).to_owned(),
+            key: key.to_owned(),
+            stored_ms,
+            max,
+        });
+        queries.map(|query| self.broker().message_search().look_up(query).map_err(problem_of)).collect()
+    }
+
+    /// Returns the waiting messages among the hits, and the one whose offset id is `key`.
+    fn read_waiting(&self, topics: &[&str], key: &str, hits: &[KeyHits]) -> Result<KeyedMessages, Problem> {
         let waits = |record: &RecordView<'_>| topics.contains(&record.topic()) && self.is_waiting(record);
         let named = self.record_with_offset_id(key);
         let named = named.filter(|slice| RecordView::parse(slice).is_ok_and(|record| waits(&record)));
         let mut all = KeyedMessages { messages: Vec::from_iter(named), is_partial: false };
-        for topic in topics.iter().filter(|name| self.state().topics.has(name)) {
-            let query = KeyQuery { topic: (*topic).to_owned(), key: key.to_owned(), stored_ms, max };
-            let found = self.broker().message_search().find_all(&query, waits).map_err(problem_of)?;
+        for of_topic in hits {
+            let found = self.broker().message_search().read_all(of_topic, waits).map_err(problem_of)?;
             all.messages.extend(found.messages);
             all.is_partial |= found.is_partial;
         }
@@ -56,18 +77,11 @@ impl LocalMember {
         key: Option<&str>,
     ) -> Result<Option<Vec<LogSlice>>, Problem> {
         let Some(key) = key else { return Ok(None) };
-        for topic in topics {
-            let query = KeyQuery {
-                topic: (*topic).to_owned(),
-                key: key.to_owned(),
-                stored_ms: ALL_TIMES,
-                max: KEYED_MESSAGES_MAX,
-            };
-            if self.broker().message_search().is_common(&query).map_err(problem_of)? {
-                return Ok(None);
-            }
+        let hits = self.look_up(topics, key, ALL_TIMES, KEYED_MESSAGES_MAX)?;
+        if hits.iter().any(KeyHits::is_partial) {
+            return Ok(None);
         }
-        let found = self.waiting_with_key(topics, key, ALL_TIMES, KEYED_MESSAGES_MAX)?;
+        let found = self.read_waiting(topics, key, &hits)?;
         Ok((!found.is_partial).then_some(found.messages))
     }
 
