@@ -28,14 +28,16 @@ enum ContextAction {
     List,
     /// Show which nodes a command would connect to, and why
     Show(TargetArgs),
-    /// Save the addresses of a cluster under a name, together with the login that is now in the RAFTMQ_CLIENT variables
+    /// Save a cluster's addresses and login under a name. The login is taken from the environment variables whose names
+    /// begin with RAFTMQ_CLIENT
     #[command(alias = "create")]
     Add {
         name: String,
         /// The HTTP addresses of nodes
         #[arg(long = "addr", value_name = "HOST:PORT,...")]
         addresses: String,
-        /// The name servers for `send`, `receive` and `migrate`. Default: ask a node
+        /// The name servers for `send`, `receive` and `migrate`. By default, these commands get the addresses of the name
+        /// servers from a node
         #[arg(long, value_name = "LIST")]
         namesrv: Option<String>,
     },

@@ -58,6 +58,11 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("{CLIENT_VARIABLE_PREFIX}{name}")).ok().filter(|value| !value.trim().is_empty())
 }
 
+/// Returns the name of the context that commands use if no flag or variable gives an address.
+fn selected_context(contexts: &Contexts) -> Option<String> {
+    variable("CONTEXT").or_else(|| contexts.selected.clone())
+}
+
 /// Reads a list of addresses, which may be URLs. An empty one is an error, as a script's unset variable must
 /// not select the default cluster.
 pub(crate) fn parse_addresses(list: &str) -> Result<Vec<String>, Problem> {
@@ -88,7 +93,7 @@ impl TargetArgs {
         };
         let flag = (!self.addr.is_empty()).then(|| parse_addresses(&self.addr.join(","))).transpose()?;
         if let Some(name) = &self.context {
-            let target = Target::of_context(name, None, world)?;
+            let target = Target::of_context(&Contexts::read()?, name, ClientLogin::default(), world)?;
             let Some(addresses) = flag else { return Ok(target) };
             if !addresses.iter().all(|address| target.addresses.contains(address)) {
                 let problem = format!(
@@ -108,8 +113,9 @@ impl TargetArgs {
         if let Some(list) = variable("ADDR") {
             return of_variables(parse_addresses(&list)?, variable("NAMESRV"), "RAFTMQ_CLIENT_ADDR");
         }
-        if let Some(name) = variable("CONTEXT").or(Contexts::read()?.selected) {
-            return Target::of_context(&name, variable("TOKEN"), world);
+        let contexts = Contexts::read()?;
+        if let Some(name) = selected_context(&contexts) {
+            return Target::of_context(&contexts, &name, ClientLogin::of_environment(), world);
         }
         let trial = TrialDirectory::new(Path::new(DEFAULT_TRIAL_FOLDER), None).ok();
         // A stopped group counts too, or the commands meant for it would reach the default cluster.
@@ -177,12 +183,17 @@ impl Network for ContextNetwork {
 }
 
 impl Target {
-    /// `token` takes the place of the context's own login.
-    fn of_context(name: &str, token: Option<String>, world: &World) -> anyhow::Result<Self> {
-        let context = Contexts::read()?.get(name)?.clone();
+    /// A token or key file in `overriding` takes the place of the context's own.
+    fn of_context(
+        contexts: &Contexts,
+        name: &str,
+        overriding: ClientLogin,
+        world: &World,
+    ) -> anyhow::Result<Self> {
+        let context = contexts.get(name)?.clone();
         let origin = format!("the context {name}");
-        let world = context.login.with_token(token).apply(world);
-        let world = world.with_context(|| format!("use the login of {origin}"))?;
+        let world = context.login.with_credentials_of(overriding).apply(world);
+        let world = world.with_context(|| format!("cannot log in to {origin}"))?;
         let network = Arc::new(ContextNetwork { inner: world.network, origin: origin.clone() });
         Ok(Self {
             addresses: parse_addresses(&context.addr.join(","))?,
@@ -192,14 +203,16 @@ impl Target {
         })
     }
 
-    /// Returns the selected context if it has all these addresses and a login, and the variables give no other login.
+    /// Returns the selected context if it has all these addresses and a login, and the variables name no other
+    /// certificate authority.
     fn of_selected_context_with(addresses: &[String], world: &World) -> Option<Self> {
         let contexts = Contexts::read().ok()?;
-        let name = variable("CONTEXT").or(contexts.selected.clone())?;
-        if contexts.get(&name).ok()?.login.is_empty() || !ClientLogin::of_environment().is_empty() {
+        let name = selected_context(&contexts)?;
+        let of_variables = ClientLogin::of_environment();
+        if contexts.get(&name).ok()?.login.is_empty() || of_variables.has_tls() {
             return None;
         }
-        let target = Self::of_context(&name, None, world).ok()?;
+        let target = Self::of_context(&contexts, &name, of_variables, world).ok()?;
         addresses.iter().all(|address| target.addresses.contains(address)).then_some(target)
     }
 

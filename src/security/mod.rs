@@ -54,8 +54,8 @@ impl Security {
                 audit_files::sink(),
             )),
             None if args.acl => bail!(
-                "acl needs acl_key_file (--acl-key-file): set it to a file with random content that is the \
-                 same on all nodes"
+                "access control (acl) needs the setting acl_key_file (--acl-key-file). Create a file with \
+                 random content, copy the file to all nodes, and set acl_key_file to its path"
             ),
             None => None,
         };
@@ -154,7 +154,7 @@ pub(crate) fn read_initial_users(
 }
 
 /// The login and the certificates of commands. Each field has a variable.
-#[derive(Clone, serde::Deserialize, serde::Serialize)]
+#[derive(Clone, Default, serde::Deserialize, serde::Serialize)]
 pub(crate) struct ClientLogin {
     token: Option<String>,
     acl_key_file: Option<PathBuf>,
@@ -169,8 +169,14 @@ pub(crate) fn command_world(world: &World) -> anyhow::Result<World> {
 }
 
 impl ClientLogin {
-    pub(crate) fn with_token(self, token: Option<String>) -> Self {
-        if token.is_some() { Self { token, acl_key_file: None, ..self } } else { self }
+    /// Returns this login with the token or key file of `other`, if `other` has one. The certificates stay the same.
+    pub(crate) fn with_credentials_of(self, other: Self) -> Self {
+        let Self { token, acl_key_file, .. } = other;
+        if token.is_some() || acl_key_file.is_some() { Self { token, acl_key_file, ..self } } else { self }
+    }
+
+    pub(crate) fn has_tls(&self) -> bool {
+        self.ca_file.is_some()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -209,7 +215,9 @@ impl ClientLogin {
                 network = network.with_tls(certificates, TlsMode::Enforcing, PeerKind::Clients);
             }
             (None, None, None) => {}
-            (None, ..) => bail!("a client certificate needs RAFTMQ_CLIENT_CA_FILE too, which turns TLS on"),
+            (None, ..) => bail!(
+                "to use a client certificate, also set RAFTMQ_CLIENT_CA_FILE. That variable turns TLS on"
+            ),
         }
         Ok(World { network: Arc::new(network), ..world.clone() })
     }

@@ -190,7 +190,43 @@ fn login_of_the_selected_context_goes_only_to_its_own_nodes() {
     folder.expect("context show --addr a:2", 0, "a:2, from the context a, as ann");
     folder.expect("context show --addr a:2,b:1", 0, "from a flag, without a login");
     folder.set_variable("RAFTMQ_CLIENT_TOKEN", "bob:12345678");
-    folder.expect("context show --addr a:2", 0, "from a flag, as bob");
+    folder.expect("context show --addr a:2", 0, "from the context a, as bob");
+    folder.expect("context show --addr b:1", 0, "from a flag, as bob");
+}
+
+#[test]
+fn key_file_in_a_variable_replaces_the_login_of_the_selected_context() {
+    let mut folder = Folder::new();
+    let mut add = folder.command("context add a --addr a:1,a:2");
+    assert!(add.env("RAFTMQ_CLIENT_TOKEN", "ann:12345678").output().unwrap().status.success());
+    folder.expect("context select a", 0, "");
+    folder.expect("context show", 0, "as ann");
+    std::fs::write(folder.path("acl.key"), "0123456789abcdef").unwrap();
+    folder.set_variable("RAFTMQ_CLIENT_ACL_KEY_FILE", "acl.key");
+    for line in ["context show", "context show --addr a:2"] {
+        let shown = folder.expect(line, 0, "from the context a, as ");
+        assert!(!shown.contains("as ann"), "{shown}");
+    }
+}
+
+#[test]
+fn refusal_of_a_running_node_is_reported_instead_of_the_nodes_that_are_down() {
+    let folder = Folder::new();
+    let ports = PortBlock::reserve().unwrap();
+    let closed = ports.addr(PortKind::Admin);
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let running = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            lines.find(String::is_empty);
+            let answer = "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 14\r\n\r\nI am not ready";
+            std::io::Write::write_all(&mut &stream, answer.as_bytes()).unwrap_or_default();
+        }
+    });
+    for addresses in [format!("{running},{closed}"), format!("{closed},{running}")] {
+        folder.expect(&format!("member list --addr {addresses}"), 5, "I am not ready");
+    }
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, select_ok};
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use raftmq_api::{HttpRequest, Problem, ProblemKind, Request, Service};
 use raftmq_world::Network;
 use serde_json::Value;
@@ -50,7 +52,17 @@ async fn first_available(
             }
         })
     });
-    Ok(select_ok(probes).await?.0)
+    let mut probes = FuturesUnordered::from_iter(probes);
+    let mut errors = Vec::new();
+    while let Some(result) = probes.next().await {
+        match result {
+            Ok(address) => return Ok(address),
+            Err(error) => errors.push(error),
+        }
+    }
+    // The refusal of a running node says more than a failed connection to another node.
+    let telling = errors.into_iter().min_by_key(|error| matches!(error, RemoteError::NoConnection(_)));
+    Err(telling.expect("a target has at least one address"))
 }
 
 pub(crate) struct RemoteService {
