@@ -117,7 +117,7 @@ fn member_of(member: &MemberStatus) -> Member {
         },
         votes: member.voter,
         lag: member.lag,
-        clock_ahead_ms: member.clock_ahead_ms,
+        clock_ahead_ms: member.clock_ahead_ms.filter(|_| member.online != Some(false)),
         client_address: member.client.clone(),
         raft_address: member.raft.clone(),
         http_address: member.admin.clone(),
