@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +16,8 @@ LINK = re.compile(
     r"|^ {0,3}\[[^\]^]+\]:\s*(\S+)"  # [label]: target
     r"|(?:href|src)=\"([^\"]+)\""
 )
+# A link together with its text, which can go over several lines, and can contain code with brackets.
+INLINE_LINK = re.compile(r"(!?)\[((?:`[^`]*`|[^\[\]`])*)\]\(([^\s()]+)\)")
 HAS_SCHEME = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*:|//")
 
 
@@ -40,3 +43,14 @@ def read_lines(page: Path) -> Iterator[Line]:
         else:
             yield Line(number, text, language, is_run)
         before = text if text.strip() else before
+
+
+def change_prose(page: Path, change: Callable[[str], str]) -> str:
+    """Returns the text of a page after `change` has been applied to each part outside its code blocks."""
+    prose = {line.number for line in read_lines(page) if line.fence is None}
+    lines = enumerate(page.read_text(encoding="utf-8").splitlines(keepends=True), start=1)
+    parts = []
+    for is_prose, part in groupby(lines, key=lambda line: line[0] in prose):
+        text = "".join(text for _, text in part)
+        parts.append(change(text) if is_prose else text)
+    return "".join(parts)
