@@ -8,6 +8,7 @@ NR == 1 { for (i = 3; i < NF; i++) version_of[i] = $i; width = NF }
 
 # add: notes a difference of a command, in one version or, if that is empty, in all versions
 function add(difference, command, version) {
+  if (difference ~ /^Refused, because/) difference = "Refused, because the command controls a part of RocketMQ that RaftMQ does not have."
   if (!(difference in commands)) differences[++count] = difference
   if (!((difference, command) in only)) commands[difference] = commands[difference] " " command
   else if (only[difference, command] != version) version = ""

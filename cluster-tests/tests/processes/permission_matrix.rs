@@ -1,7 +1,7 @@
 //! Every request code, from every kind of caller, on every port of a group with access control.
 //!
 //! The requests and the permissions that they need are in `compat/security/requests.json`, whose README describes the format.
-//! `UPDATE_DOCS=1 cargo test --workspace --test processes permission_matrix` rewrites the table in `docs/reports/permissions.md`.
+//! `UPDATE_DOCS=1 cargo test --workspace --test processes permission_matrix` rewrites the table in `cluster-tests/compat/security/matrix.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -586,9 +586,10 @@ fn sample_names(server: Server) -> BTreeSet<&'static str> {
 #[test]
 fn every_request_code_has_a_sample() {
     let document = read("docs/reference/requests.md");
-    let rows = document.lines().filter_map(|line| {
-        let mut cells = line.split('|').skip(1).map(str::trim);
-        Some((cells.next()?.parse::<i32>().ok()?, cells.next()?))
+    let lists = document.lines().filter_map(|line| line.strip_suffix(" |")?.rsplit(" | ").next());
+    let rows = lists.flat_map(|list| list.split(", ")).filter_map(|request| {
+        let (name, code) = request.strip_suffix(')')?.split_once(" (")?;
+        Some((code.parse::<i32>().ok()?, name))
     });
     let rows: BTreeMap<_, _> = rows.collect();
     assert_eq!(rows.values().copied().collect::<BTreeSet<_>>(), sample_names(Server::Broker));
@@ -662,7 +663,7 @@ A number is the response code, `x` a denial, and `-` no answer. RaftMQ and Rocke
 B is the broker and N the name server. RaftMQ answers alike on a leader, on a follower and on the VIP port; on the other server, a code \
 gets `x x 3 3 3 3`.
 Where a request needs a super user, the fourth caller is an ordinary user with all permissions.
-[The samples](../../cluster-tests/compat/security/README.md) describe the callers, and why some permitted requests get an error.
+[The samples](README.md) describe the callers, and why some permitted requests get an error.
 ";
 
 #[test]
@@ -683,17 +684,19 @@ fn documented_matrix_is_current() {
     let table = format!(
         "\n{LEGEND}\n| count | requests | server | RaftMQ | RocketMQ {old} | RocketMQ {new} |\n|---|---|---|---|---|---|\n{rows}\n"
     );
-    let document = read("docs/reports/permissions.md");
-    let (head, rest) =
-        document.split_once("<!-- matrix -->\n").expect("docs/reports/permissions.md has the start marker");
-    let (written, tail) =
-        rest.split_once("<!-- /matrix -->").expect("docs/reports/permissions.md has the end marker");
+    let document = read("cluster-tests/compat/security/matrix.md");
+    let (head, rest) = document
+        .split_once("<!-- matrix -->\n")
+        .expect("cluster-tests/compat/security/matrix.md has the start marker");
+    let (written, tail) = rest
+        .split_once("<!-- /matrix -->")
+        .expect("cluster-tests/compat/security/matrix.md has the end marker");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let document = format!("{head}<!-- matrix -->\n{table}<!-- /matrix -->{tail}");
-        return fs::write(Path::new(ROOT).join("docs/reports/permissions.md"), document).unwrap();
+        return fs::write(Path::new(ROOT).join("cluster-tests/compat/security/matrix.md"), document).unwrap();
     }
     assert!(
         written == table,
-        "the matrix in docs/reports/permissions.md is outdated; run this test with UPDATE_DOCS=1"
+        "the matrix in cluster-tests/compat/security/matrix.md is outdated; run this test with UPDATE_DOCS=1"
     );
 }

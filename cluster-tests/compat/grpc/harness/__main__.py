@@ -67,8 +67,6 @@ def main() -> None:
         sys.exit(0 if asyncio.run(run(arguments)) else 1)
     if results.load("cases-raftmq"):
         results.put_table("docs/reports/grpc.md", "table", results.fold(suite.table()))
-    if results.load("cases-leader"):
-        results.put_table("docs/reports/grpc.md", "features table", results.fold(features.table()))
     if results.load("rates"):
         results.put_table("docs/reports/grpc.md", "speed tables", speed.tables())
     if results.load("failover"):
