@@ -347,7 +347,7 @@ pub struct MissingFeatureLevel {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LowLevelCause {
     /// A new group reaches its level by itself, a moment after its first election.
-    #[error("not every member has reported its feature level")]
+    #[error("not every member has reported which feature level (version of the data format) it supports")]
     NotReported,
     #[error("the upgrade is not finished: run `raftmq cluster finish-upgrade`")]
     UpgradeNotFinished,
@@ -369,7 +369,10 @@ pub enum ProposeError {
     #[error("{0}")]
     FeatureNotEnabled(MissingFeatureLevel),
     /// Too many submitted bytes are still waiting to be acknowledged. Nothing was written.
-    #[error("{bytes} bytes are waiting to be acknowledged, and the limit is {limit}")]
+    #[error(
+        "{bytes} bytes of messages are waiting to be stored by a majority of the members, and the limit \
+         is {limit}"
+    )]
     Busy {
         /// Bytes that wait for an acknowledgement.
         bytes: usize,

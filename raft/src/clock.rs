@@ -350,7 +350,10 @@ impl ClocksState {
         let previous = self.history.current_offset;
         if self.history.record_offset(offset, to_ms(passed)) {
             let by_ms = offset.saturating_sub(previous.unwrap_or(offset));
-            tracing::info!(by_ms, "the clock by which this member stamps messages was corrected");
+            tracing::info!(
+                by_ms,
+                "this member has corrected the clock that it uses for the timestamps of messages"
+            );
             corrected.notify_one();
         }
         offset

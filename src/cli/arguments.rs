@@ -81,7 +81,11 @@ impl Cli {
     /// # Errors
     /// The command line starts no broker, or its settings are invalid.
     pub fn into_broker(self) -> anyhow::Result<BrokerArgs> {
-        let RoleArgs::Broker(flags) = self.role else { anyhow::bail!("the command line starts no broker") };
+        let RoleArgs::Broker(flags) = self.role else {
+            anyhow::bail!(
+                "expected the arguments of `raftmq broker`, but the command line has another command"
+            )
+        };
         Ok(Sources::of_flags(flags).resolve()?.args)
     }
 }
@@ -113,7 +117,7 @@ pub(crate) enum RoleArgs {
     Config(ConfigAction),
     /// Save clusters under names, and select the cluster that commands connect to
     Context(ContextArgs),
-    /// Check this host and its node, or write a bug report
+    /// Check this host and its node, or create a file for a bug report
     Doctor(DoctorArgs),
     #[command(flatten)]
     Noun(Box<Noun>),
@@ -126,14 +130,15 @@ pub(crate) enum RoleArgs {
     User(Box<UserArgs>),
     /// Create or renew a certificate, and the certificate authority that signs it
     Cert(CertArgs),
-    /// Recover a broker group that has permanently lost its majority: examine a stopped member, and let that member continue alone
+    /// Recover a broker group that has permanently lost its majority, by creating a new broker group from the data of one
+    /// stopped member
     Recover(RecoverArgs),
     /// Move the topics of a running RocketMQ cluster to a RaftMQ broker group, or back, while the clients keep running
     #[command(subcommand)]
     Migrate(Box<MigrateAction>),
     /// Copy running broker groups to a directory or to S3-compatible storage, or update such a copy
     Backup(BackupArgs),
-    /// Restore a backup as the first member of a new broker group, or restore a single topic
+    /// Create the first member of a new broker group from a backup, or restore a single topic from a backup
     Restore(RestoreArgs),
     /// Verify or print the log of a stopped member, a running member or a backup
     Log(LogArgs),
@@ -152,7 +157,8 @@ pub(crate) enum RoleArgs {
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct SuperviseArgs {
-    /// Kill and restart the node if it shows no sign of life for this many milliseconds. This applies once the node has served clients
+    /// Kill and restart the node if it shows no sign of life for this many milliseconds. This check begins only after the
+    /// node has started to serve clients
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(100..))]
     pub(crate) watchdog_ms: u64,
     /// The flags of `raftmq broker`
@@ -204,8 +210,6 @@ impl SuperviseArgs {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use raftmq_raft::{FlushMode, Member};
 
     use super::*;
@@ -258,59 +262,13 @@ mod tests {
         }
     }
 
-    /// Writes a command's help as Markdown, without the common flags, which the top of the page describes.
-    /// `first_commands` maps each row to the first command that has it. Later commands refer to that command.
-    fn reference(
-        command: &clap::Command,
-        path: &str,
-        first_commands: &mut BTreeMap<String, String>,
-    ) -> String {
-        const COMMON_FLAGS: &str = "help version addr context json csv yes limit after sort dir port_offset";
-        /// A row up to this length is repeated, because a reference would be no shorter.
-        const REPEATED_ROW_BYTES_MAX: usize = 70;
-        let is_own = |flag: &&clap::Arg| !COMMON_FLAGS.split(' ').any(|id| id == flag.get_id().as_str());
-        let mut repeated: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        let flags = command.get_arguments().filter(is_own).filter(|flag| !flag.is_hide_set());
-        let mut rows: String = flags
-            .filter_map(|flag| {
-                let values: Vec<_> = flag
-                    .get_possible_values()
-                    .iter()
-                    .map(|value| format!("`{}`", value.get_name()))
-                    .collect();
-                let values = if values.is_empty() || values[0] == "`true`" {
-                    String::new()
-                } else {
-                    format!(" ({})", values.join(", "))
-                };
-                let row = format!("* `{flag}`{values}: {}\n", flag.get_help()?);
-                let first = first_commands.entry(row.clone()).or_insert_with(|| path.to_owned()).clone();
-                if first == path || row.len() <= REPEATED_ROW_BYTES_MAX {
-                    return Some(row);
-                }
-                let name = flag.get_long().map_or_else(|| format!("`{flag}`"), |long| format!("`--{long}`"));
-                repeated.entry(first).or_default().push(name);
-                None
-            })
-            .collect();
-        for (first, names) in repeated {
-            rows += &format!("* {}: As for `{first}`\n", names.join(", "));
-        }
-        let operands: String = command.get_positionals().map(|operand| format!(" {operand}")).collect();
-        let about = command.get_about().unwrap_or_else(|| panic!("{path} has no help"));
-        format!(
-            "### `raftmq {path}{operands}`\n\n{about}.\n\n{rows}{}",
-            if rows.is_empty() { "" } else { "\n" }
-        )
-    }
-
     #[test]
     fn document_of_commands_is_current() {
         let mut page =
             "\n## Exit status\n\n| status | meaning |\n|---|---|\n| 0 | done |\n| 1 | any other failure |\n"
                 .to_owned();
         page.extend(EXIT_STATUSES.map(|(status, _, meaning)| format!("| {status} | {meaning} |\n")));
-        page += "\n## Tasks\n\n`mqadmin` also needs `-n` with a name server, and often `-c` with the cluster. The `mqadmin` commands for a controller work only with RocketMQ.\n\n";
+        page += "\n## Tasks\n\nTo see all flags of a command, add `--help`, as in `raftmq topic create --help`. `mqadmin` also needs `-n` with a name server, and often `-c` with the cluster. The `mqadmin` commands for a controller work only with RocketMQ.\n\n";
         page += "| task | `raftmq` | `mqadmin` |\n|---|---|---|\n";
         for (task, line, mqadmin) in TASKS {
             page += &format!(
@@ -318,18 +276,21 @@ mod tests {
                 if mqadmin.is_empty() { "–".to_owned() } else { format!("`{mqadmin}`") }
             );
         }
-        page += "\n## Commands\n\n";
+        let mut further = Vec::new();
         let mut root = Cli::with_examples();
         root.build();
-        let mut first_commands = BTreeMap::new();
         for noun in DOCUMENTED {
             let verbs = root.find_subcommand(noun).unwrap().get_subcommands();
             for verb in verbs.filter(|verb| !verb.is_hide_set() && verb.get_name() != "help") {
                 let path = format!("{noun} {}", verb.get_name());
-                assert!(noun == "cluster" || verb.get_after_help().is_some(), "{path} has no example");
-                page += &reference(verb, &path, &mut first_commands);
+                if verb.get_after_help().is_none() {
+                    assert_eq!(noun, "cluster", "{path} has no example");
+                    further.push(format!("`{}`", verb.get_name()));
+                }
             }
         }
+        page +=
+            &format!("\n`raftmq cluster --help` describes these further commands: {}.\n", further.join(", "));
         crate::generated_pages::check_page("docs/reference/cli.md", &page);
     }
 

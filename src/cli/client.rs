@@ -130,8 +130,8 @@ pub(crate) fn explain(error: ClientError) -> Problem {
             // The server runs, and the reason has its own remedy.
             NameServerFault::Certificate => error.to_string(),
             NameServerFault::NoAnswer => format!(
-                "{error}; start a name server with `raftmq dev` or `raftmq cluster up`, or name another \
-                 with --namesrv HOST:PORT. A secured cluster needs RAFTMQ_CLIENT_TOKEN and \
+                "{error}; check that the nodes are running, or name another name server with --namesrv \
+                 HOST:PORT (the usual port is 9876). For a trial, start a node with `raftmq dev`. A secured cluster needs RAFTMQ_CLIENT_TOKEN and \
                  RAFTMQ_CLIENT_CA_FILE"
             ),
         },

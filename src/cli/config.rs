@@ -31,7 +31,8 @@ use crate::storage::archive_bucket;
 pub(crate) enum ConfigAction {
     /// Check a node's settings. If the node is running, also compare its settings with the values that its broker groups use
     ///
-    /// The exit status is 0 if all is well, 1 if a broker group uses other values, and 2 if the settings are invalid.
+    /// The exit status is 0 if there is no problem, 1 if a broker group uses values that differ from the node's settings,
+    /// and 2 if the settings are invalid.
     Check {
         /// Print JSON
         #[arg(long)]
@@ -39,7 +40,7 @@ pub(crate) enum ConfigAction {
         #[command(flatten)]
         flags: SettingFlags,
     },
-    /// Print all settings of a node as a file, with the origin of each value
+    /// Print all settings of a node in the format of a configuration file, and show where each value comes from
     Show(SettingFlags),
     /// Describe one setting, or list all settings
     Explain {
@@ -153,7 +154,7 @@ async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
     let of_file = config.file.as_ref().map(|file| format!(" in {}", file.display()));
     print_line(format_args!("the settings{} are valid", of_file.unwrap_or_default()))?;
     for (old, new) in &config.overridden {
-        print_line(format_args!("{old} does not apply, as {new} takes precedence"))?;
+        print_line(format_args!("{old} does not apply, because {new} takes precedence"))?;
     }
     unknown_variables().iter().try_for_each(print_line)?;
     certificate_warnings(&config.args, world).iter().try_for_each(print_line)?;
@@ -163,7 +164,7 @@ async fn check(config: &Config, world: &World) -> anyhow::Result<()> {
         }
         Ok(differences) => {
             differences.iter().try_for_each(print_line)?;
-            bail!("the broker group has other values than these settings")
+            bail!("the settings given here differ from the settings that the running broker group uses")
         }
         Err(error) => Ok(print_line(format_args!(
             "the settings are not compared with a running broker group: {error:#}"
@@ -180,14 +181,15 @@ async fn check_as_json(config: Result<Config, ConfigError>, world: &World) -> an
     };
     let errors = config.as_ref().err().map_or(&[][..], |error| &error.0);
     let overridden = config.iter().flat_map(|config| &config.overridden);
-    let overridden = overridden.map(|(old, new)| format!("{old} does not apply, as {new} takes precedence"));
+    let overridden =
+        overridden.map(|(old, new)| format!("{old} does not apply, because {new} takes precedence"));
     let of_certificate = config.iter().flat_map(|config| certificate_warnings(&config.args, world));
     let warnings: Vec<_> = overridden.chain(unknown_variables()).chain(of_certificate).collect();
     print_json(&json!({ "errors": errors, "warnings": warnings, "differences": differences }))?;
     config?;
     ensure!(
         differences.is_none_or(|all| all.is_empty()),
-        "the broker group has other values than these settings"
+        "the settings given here differ from the settings that the running broker group uses"
     );
     Ok(())
 }

@@ -31,7 +31,8 @@ pub(crate) struct MemberArgs {
     /// The name of the broker group. Default: the first broker group of the node
     #[arg(long, global = true, value_name = "NAME")]
     broker: Option<String>,
-    /// Make the change even if the remaining members could not store messages, and do not wait until the change is complete
+    /// Do not wait until the change is complete. With `remove` and `demote`, this flag also skips the check that a majority
+    /// of the voters remains available
     #[arg(long, global = true)]
     force: bool,
     /// Print the members in the JSON format of the HTTP API

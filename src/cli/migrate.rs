@@ -34,19 +34,22 @@ pub(crate) enum MigrateAction {
     Undo {
         #[command(flatten)]
         common: CommonArgs,
-        /// Switch at once, even if the new broker group is down. Orderly consumers may get newer messages before older ones
+        /// Switch the clients back to the old brokers immediately, even if the new broker group is down. Consumers that read
+        /// in order may get newer messages before older ones
         #[arg(long)]
         ignore_order: bool,
     },
-    /// End the migration when no messages remain on the old brokers, and make the old brokers refuse sends
+    /// End the migration, and make the old brokers refuse sends. While the old brokers have unconsumed messages, the
+    /// command ends the migration only if you add --force
     Finish {
         #[command(flatten)]
         common: CommonArgs,
         /// End the migration even if the old brokers still have unconsumed messages
         #[arg(long)]
         force: bool,
-        /// First copy delayed messages and dead letters to the new broker group. If the copy is interrupted, run the command again. A
-        /// delayed message arrives twice if its old broker is still running when the message is due
+        /// Before the migration ends, copy delayed messages and dead letters to the new broker group. If the copy is
+        /// interrupted, run the command again. A delayed message arrives twice if the old broker that stored it is still
+        /// running at the delivery time
         #[arg(long)]
         carry: bool,
     },
@@ -54,7 +57,7 @@ pub(crate) enum MigrateAction {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CommonArgs {
-    /// All name servers of the cluster, as host:port;host:port
+    /// All name servers with which the old and the new brokers register, as host:port;host:port
     #[arg(long, visible_alias = "namesrv", value_name = "NAMESRV")]
     from: Option<String>,
     #[command(flatten)]
@@ -62,10 +65,11 @@ pub(crate) struct CommonArgs {
     /// The file that stores the state of the migration
     #[arg(long, value_name = "FILE", default_value = "migration.json")]
     record: PathBuf,
-    /// Do not wait for this consumer group, because it is no longer in use
+    /// Do not wait for this consumer group. Use this flag for a consumer group that is no longer in use
     #[arg(long, value_name = "GROUP", value_delimiter = ',')]
     ignore_group: Vec<String>,
-    /// Continue although the problem with this name was found, or could not be ruled out. This applies only to this run of the command
+    /// Accept a problem that the command has reported, and continue. NAME is the name of the problem in the report. The flag
+    /// is not remembered, so give it again with every later `raftmq migrate` command
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     waive: Vec<String>,
     /// The number of seconds that clients need to learn a new route. Official clients fetch routes every 30 s, and rebalance every 20 s
@@ -81,7 +85,8 @@ pub(crate) struct CommonArgs {
 pub(crate) struct MoveArgs {
     #[command(flatten)]
     common: CommonArgs,
-    /// The broker name that gets the topics. Default: the only RaftMQ broker group that is not being emptied
+    /// The name of the broker that the topics move to. You can leave this flag out if only one RaftMQ broker group can be
+    /// the destination
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
     /// Move only these topics for now
@@ -97,7 +102,7 @@ pub(crate) struct MoveArgs {
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct PlanArgs {
-    /// The broker names to move the topics away from. Default: all except the new broker group
+    /// The names of the brokers that the topics move away from. Default: all brokers except the destination
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) brokers: Vec<String>,
     #[command(flatten)]

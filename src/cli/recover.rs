@@ -29,12 +29,14 @@ pub(crate) struct RecoverArgs {
     /// The data directory of a stopped member. For a node's additional broker groups, use groups/NAME inside the node's data directory
     #[arg(long)]
     dir: PathBuf,
-    /// Let this member continue alone, as a new broker group. Log entries that only other members have are lost, and you can no longer
+    /// Create a new broker group whose only member is this member. Log entries that only other members have are lost, and
+    /// you can no longer
     /// use the data directories of the other members
     #[arg(long)]
     force_new_quorum: bool,
-    /// Prepare a copy of a data directory to run alone, isolated from its broker group. Use this to read messages that an old member has
-    /// and the new broker group lacks. Never use it on the original directory
+    /// Prepare a directory that you have copied from a data directory, so that the copy can run alone, isolated from its
+    /// broker group. After a recovery, use this flag to read messages that exist only in an old member's directory. Never
+    /// use this flag on the original directory
     #[arg(long, conflicts_with = "force_new_quorum", requires = "raft")]
     as_copy: bool,
     /// Continue although the log is corrupt. This erases the first corrupt entry and all later entries
@@ -161,10 +163,12 @@ async fn check_recovery(
                 .await;
         if let Ok(Ok(Some(group))) = successor {
             bail!(
-                "cannot recover this node, because node {other} at {address} has gone on already, as the \
-                 broker group {group}. A second new broker group would also have the name {broker}. Move \
-                 this directory aside and let this node join the new broker group, or first stop the new \
-                 broker group permanently. To read a copy of this directory, use --as-copy"
+                "cannot recover this node, because node {other} at {address} has already been recovered \
+                 and now runs the new broker group {group}. Recovering this node too would create a second \
+                 broker group with the name {broker}. To use the new broker group's data, move this data \
+                 directory to another place, and let this node join that broker group. To use this node's \
+                 data instead, stop the new broker group permanently, and then recover this node. To read \
+                 a copy of this directory, use --as-copy"
             );
         }
     }
@@ -182,10 +186,10 @@ async fn check_recovery(
     if !args.force_new_quorum {
         bail!(
             "{reachable} of {voters} voters are reachable, which is not a majority. If the other voters \
-             are permanently lost, use --force-new-quorum with one of the remaining directories. Choose \
-             the directory whose log ends with the highest term. If the terms are equal, choose the \
-             directory with the highest entry. Every message that other members acknowledged after that \
-             entry is lost"
+             are permanently lost, run this command with --force-new-quorum on one surviving node. Compare \
+             the last log entry of each surviving node, and choose the node with the highest term \
+             (election number). If the terms are equal, choose the node with the highest entry number. You \
+             then lose the messages that only the lost voters had"
         );
     }
     ensure!(

@@ -144,6 +144,7 @@ fn start_command_log(role: &RoleArgs) -> anyhow::Result<()> {
         | RoleArgs::Status(_)
         | RoleArgs::Migrate(_)
         | RoleArgs::Backup(_)
+        | RoleArgs::Recover(_)
         | RoleArgs::Log(_) => "warn",
         // The store would warn that the new directory lacks the files of a member.
         RoleArgs::Restore(_) => "error",
@@ -173,7 +174,10 @@ pub async fn run_in(cli: &Cli, world: World) -> anyhow::Result<()> {
             std::future::pending().await
         }
         RoleArgs::Recover(args) => recover::recover(args, &world, &world).await,
-        _ => bail!("only name servers and `recover` run in a given world"),
+        _ => bail!(
+            "this function starts only name servers and `recover`, and the command line asks for \
+             something else"
+        ),
     }
 }
 

@@ -50,7 +50,7 @@ enum UserAction {
     /// Create a user, and print its token, NAME:SECRET
     #[command(alias = "create")]
     Add(UserValues),
-    /// Change a user. If the user loses a right, the connections that use that right are closed
+    /// Change a user. If the user loses a permission, the broker closes the user's connections that rely on that permission
     #[command(alias = "change")]
     Set {
         #[command(flatten)]
@@ -70,7 +70,8 @@ enum UserAction {
     Remove {
         name: String,
     },
-    /// Copy the users of one broker group to all other broker groups, and delete all other users there
+    /// Copy the users of one broker group to all other broker groups. Users that do not exist in the source broker group are
+    /// deleted from the other broker groups
     Copy {
         /// The broker group whose users are copied
         #[arg(long, value_name = "NAME")]
@@ -87,13 +88,14 @@ struct UserValues {
     /// Allow actions on a resource, such as Topic:orders=Pub,Sub. This replaces the user's earlier permissions for that resource
     #[arg(long, value_name = "RULE")]
     allow: Vec<String>,
-    /// Deny actions on a resource. This replaces the user's earlier permissions for that resource, and earlier denials stay
+    /// Deny actions on a resource. This also removes all of the user's existing permissions for that resource, unless you
+    /// allow those actions again. Earlier denials stay in effect
     #[arg(long, value_name = "RULE")]
     deny: Vec<String>,
-    /// Limit the user's sends and pulls on each node. 0 means no limit
+    /// The maximum number of send and pull requests per second that the user can make on each node. 0 means no limit
     #[arg(long, value_name = "NUMBER")]
     requests_per_second: Option<u64>,
-    /// Limit the bytes that the user sends to and gets from each node. 0 means no limit
+    /// Limit the bytes per second that the user sends to and gets from each node, counted together. 0 means no limit
     #[arg(long, value_name = "NUMBER")]
     bytes_per_second: Option<u64>,
     /// Read the secret from the first line of standard input
@@ -156,7 +158,10 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
         && let Ok(answer) = operator.fetch(get).await
     {
         let brokers = split_answer::<User>(&answer)?.0.brokers.join(", ");
-        let text = format!("the user {name} exists already on {brokers}: update it, or choose another name");
+        let text = format!(
+            "the user {name} exists already on {brokers}: change that user with `raftmq user set`, or choose \
+             another name"
+        );
         return Err(ProblemKind::Exists.with(text).into());
     }
     let locks_out = !request.create && (request.secret.is_some() || request.enabled == Some(false));

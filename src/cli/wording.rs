@@ -27,8 +27,8 @@ const SHORT_HELPS: [(&str, &[&str]); 2] = [
 /// The subcommands of `raftmq cluster` that manage the processes of a trial cluster.
 const TRIAL_VERBS: [&str; 8] = ["up", "status", "kill-leader", "kill", "stop", "start", "restart", "down"];
 /// Names the commands that do for a real cluster what those of the trial cluster do.
-pub(super) const INSTEAD_OF_TRIAL: &str = "`raftmq status` shows any cluster. To stop or restart its nodes, use their service manager, one \
-    node at a time, as docs/operate/upgrades.md describes";
+pub(super) const INSTEAD_OF_TRIAL: &str = "To see another cluster, run `raftmq status`. To stop or restart the nodes of another cluster, use \
+     their service manager, one node at a time, as docs/operate/upgrades.md describes";
 
 /// Adds the synonyms to all subcommands.
 pub(super) fn with_synonyms(command: Command) -> Command {

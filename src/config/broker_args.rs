@@ -111,7 +111,8 @@ impl GroupValue {
         let Self { name, value, assignment, command, .. } = self;
         let (_, actual) = current.iter().find(|(own, actual)| own.as_ref() == *name && actual != value)?;
         Some(format!(
-            "{assignment} does not apply, as {broker_name} has {name}={actual}. To apply it, run `{command}`"
+            "{assignment} does not apply, because the broker group {broker_name} has {name}={actual}. To \
+             apply it, run `{command}`"
         ))
     }
 }

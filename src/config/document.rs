@@ -55,18 +55,13 @@ pub(super) fn markdown() -> String {
     ];
     let section = |(scope, title, introduction)| {
         let row = |s: &Setting| {
-            format!(
-                "| `{}` | {} | {} | {} | {} |\n",
-                s.key,
-                code(s.unit),
-                code(s.default),
-                s.meaning,
-                code(s.rocketmq)
-            )
+            let other_name =
+                if s.rocketmq.is_empty() { String::new() } else { format!("<br>(`{}`)", s.rocketmq) };
+            format!("| `{}`{other_name} | {} | {} | {} |\n", s.key, code(s.unit), code(s.default), s.meaning)
         };
         let rows: String = SETTINGS.iter().filter(|setting| setting.scope == scope).map(row).collect();
         format!(
-            "## {title}\n\n{introduction}\n\n| key | value | default | meaning | RocketMQ's name |\n|---|---|---|---|---|\n{rows}"
+            "## {title}\n\n{introduction}\n\n| key (RocketMQ's name) | value | default | meaning |\n|---|---|---|---|\n{rows}"
         )
     };
     sections.map(section).join("\n")

@@ -45,8 +45,9 @@ fn flag_of(setting: &Setting) -> Arg {
 impl clap::Args for SettingFlags {
     fn augment_args(command: Command) -> Command {
         let file = Arg::new("config").long("config").value_name("FILE").value_parser(value_parser!(PathBuf)).help(
-            "A file with settings. Flags override RAFTMQ_* variables, and variables override the file. Default, unless --dir is \
-             given: raftmq.toml in the current directory or in /etc/raftmq",
+            "A file with settings. Flags override RAFTMQ_* variables, and variables override the file. If \
+             you give neither this flag nor --dir, the file is raftmq.toml in the current directory or in \
+             /etc/raftmq",
         );
         command.arg(file).args(SETTINGS.iter().map(flag_of))
     }

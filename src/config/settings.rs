@@ -188,9 +188,10 @@ static START_SETTINGS: &[Setting] = &[
     node!("raft", "IP:PORT", raft, |text| listen_address(text)?).default("127.0.0.1:10912")
         .means("The address to listen on for connections from other nodes"),
     node!("raft_advertise", "HOST:PORT", raft_advertise, |text| Some(values::client_address(text)?))
-        .means("With `join_cluster` or `join`: the address at which the other nodes reach this node. The default is the \
-                address in `raft`. If `raft` is a wildcard address, the default is the IP address from which this node \
-                connects to the other nodes"),
+        .means("The address at which the other nodes reach this node. It is used with the setting \
+             `join_cluster` or `join`. The default is the address in the setting `raft`. If that is a \
+             wildcard address such as 0.0.0.0, the default is the IP address from which this node connects \
+             to the other nodes"),
     node!("admin", "IP:PORT", admin, |text| listen_address(text)?).default("127.0.0.1:8081")
         .means("The address to listen on for HTTP: the admin API, health checks and metrics"),
     node!("namesrv_listen", "IP:PORT", namesrv_listen, |text| Some(listen_address(text)?))
@@ -203,14 +204,16 @@ static START_SETTINGS: &[Setting] = &[
                 `1=host:port,2=host:port,3=host:port`. The node uses this list only to find its broker group, because the \
                 current list of members is stored in the log. Required unless `join_cluster` or `join` is set"),
     node!("join_cluster", "HOST:PORT", join_cluster, |text| Some(values::host_and_port(text)?))
-        .means("Join a running cluster through the HTTP port of any node. This node gets no replica until you add a broker \
-                group or rebalance the cluster"),
+        .means("Join a running cluster through the HTTP port of any node of that cluster. The new node is \
+             not a member of any broker group until you add a broker group or rebalance the cluster"),
     node!("zone", "NAME", zone, |text| Some(values::zone(text)?))
-        .means("The node's zone or rack. The cluster places the replicas of a broker group on nodes in different zones"),
+        .means("The node's zone or rack. The cluster places the members of a broker group on nodes in \
+             different zones"),
     node!("group_ports", "FIRST-LAST", group_ports, |text| Some(values::ports(text)?))
-        .means("The range of client ports for the broker groups that the cluster places on this node. Each broker group takes \
-                five ports from this range. The VIP port of a broker group is 2 lower than the first of its five ports. By \
-                default, the range starts at the port of `listen` plus 10, and ends at the port of `listen` plus 99"),
+        .means("The range of client ports for the broker groups that the cluster places on this node. Each \
+             broker group takes five ports from this range. A broker group also uses a VIP port, whose \
+             number is its client port minus 2. By default, the range covers the ports that are 10 to 99 \
+             higher than the port in `listen`"),
     node!("join", "HOST:PORT", join, |text| Some(values::host_and_port(text)?))
         .means("Join an existing broker group through the HTTP port of any member. The node fetches settings such as `peers`, \
                 `broker_name` and `namesrv` from that member, and stores them in its directory"),
@@ -218,7 +221,7 @@ static START_SETTINGS: &[Setting] = &[
         .means("With `join`: join as a learner, which receives the log but does not vote, for example at a second site. This \
                 setting applies only to the first start of the node"),
     node!("found", switch, found)
-        .means("Bootstrap a new broker group together with the other nodes in `peers`. Those nodes need this setting too. The \
+        .means("Bootstrap a new broker group together with the other nodes in `peers`. Set `found` on all these nodes. The \
                 setting has no effect if the data directory contains data, or if the broker group already exists"),
     node!("group", "NAME=IP:PORT", more_groups, |text| values::served_groups(text)?).list(",")
         .means("Additional broker groups to serve, each with its name and its address for clients. You can repeat the flag. \
@@ -231,9 +234,9 @@ static START_SETTINGS: &[Setting] = &[
         .means("Accept connections to the `raft` address without authentication. Use this setting only on a network that \
                 nobody else can access"),
     node!("tls", "disabled|permissive|enforcing", security.tls, |text| Some(parse_tls_mode(text)?)).rocketmq("tls.server.mode")
-        .means("Whether the ports refuse, allow or require TLS. If you give the node a certificate, the default is \
-                `permissive`. If you give it no certificate, the client and HTTP ports accept TLS with a self-signed \
-                certificate"),
+        .means("Whether the ports refuse TLS (`disabled`), allow it (`permissive`) or require it \
+             (`enforcing`). Default with a certificate: `permissive`. Default without a certificate: the \
+             client and HTTP ports allow TLS, and use a self-signed certificate"),
     Setting::new("tls_cert_file", "PATH", Scope::Node, Target::Path(|args, path| args.security.tls_cert_file = Some(path))).rocketmq("tls.server.certPath")
         .means("This node's certificate in PEM format, followed by any intermediate certificates. The node reads the file again \
                 when it changes"),
@@ -254,26 +257,29 @@ static START_SETTINGS: &[Setting] = &[
         .means("A `plain_acl.yml` file with the first users of a cluster. A broker group that is added later does not use this \
                 file, and copies the cluster's current users instead"),
     node!("admin_hosts", "NAME,...", admin_hosts, |text| text.split(',').map(|name| name.trim().to_lowercase()).collect()).list(",")
-        .means("Additional host names that requests to the HTTP port may use while access control is off"),
+        .means("Additional host names under which clients may reach the HTTP port. This list applies while \
+             access control is off"),
     node!("admin_trust_loopback", switch, security.admin_trust_loopback)
         .means("Give all rights to HTTP requests that come from this machine, without asking for a login"),
     node!("trust_stored_users", switch, security.trust_stored_users)
-        .means("After the node starts, accept logins of the users that are stored on this node, even if the first broker group \
-                has no leader to confirm that these users are up to date. Users whose access was revoked may then be able to \
-                log in"),
+        .means("After the node starts, accept logins of the users that are stored on this node, without \
+             waiting for confirmation. Normally, the leader of the first broker group must first confirm \
+             that these users are up to date. With this setting, users whose access was revoked may be able \
+             to log in"),
     Setting::new("audit_dir", "PATH", Scope::Node, Target::Path(|args, path| args.security.audit_dir = Some(path)))
         .means("The directory for the audit log. The default is the subdirectory `audit` of the data directory"),
     node!("max_connections", "NUMBER", security.max_connections, |text| number(text, 1..=10_000_000)? as usize).default("20000")
-        .means("The maximum number of client connections. The limit applies separately to the broker and to the name server. \
-                When the limit is reached, IP addresses that have few connections can still use a reserve of extra connections"),
+        .means("The maximum number of client connections. The broker and the name server each have this \
+             limit. There is one exception: at the limit, an IP address that has only a few connections \
+             can still open some more"),
     node!("max_connections_per_address", "NUMBER", security.max_connections_per_address, |text| number(text, 0..=10_000_000)? as usize)
         .default("0")
         .means("The largest number of client connections from one IP address. 0 means no limit"),
     node!("proxy_protocol_from", "LIST", security.proxy_protocol_from, |text| AddressPattern::parse_list(text)
             .map_err(|_| "addresses such as 10.0.0.9 or 10.0.0.0/24")?).list(",")
-        .means("The proxies that may pass on a client's address with the PROXY protocol, on all ports except `raft`. Each \
-                listed proxy must send the PROXY header on every connection. Otherwise, a client of that proxy could send a \
-                forged header"),
+        .means("The proxies that may pass on a client's address with the PROXY protocol. This applies to all \
+             ports except the `raft` port. Configure each listed proxy to send the PROXY header on every \
+             connection. If a proxy does not send the header, its clients could send a forged header"),
     node!("flush", "sync|async", flush, |text| choice(text, [("sync", FlushMode::Sync), ("async", FlushMode::Async)])?)
         .default("sync").rocketmq("flushDiskType")
         .means("The point at which the broker acknowledges a send. With `sync`, the broker waits until a majority of the \
@@ -293,15 +299,16 @@ static START_SETTINGS: &[Setting] = &[
     node!("never_lead", switch, never_lead)
         .means("Vote and store the log, but never become the leader"),
     node!("preferred", switch, preferred)
-        .means("Make this node the leader whenever it has been running for a while. You do not need this setting with several \
-                broker groups, because each broker group then already has a preferred node"),
+        .means("Prefer this node as the leader. The node takes over the leadership when it has been running \
+             for 10 seconds. With several broker groups, you do not need this setting, because the cluster \
+             chooses a preferred node for each broker group"),
     node!("heartbeat_ms", "MS", heartbeat_ms, |text| number(text, 1..=30_000)?).default("50")
         .means("The time between a leader's heartbeats"),
     node!("election_ms", "MIN-MAX", election_ms, |text| values::range(text)?).default("200-300")
-        .means("The two times, in ms, that decide when an election starts. A member that hears nothing from the leader first \
-                waits MAX ms. The member then waits an extra random time, between 0 and (MAX - MIN) ms, and starts an \
-                election. MAX must be longer than a round trip between members plus a few heartbeat intervals. You do not need \
-                higher values for slow disks"),
+        .means("The two times, in ms, that decide when an election starts. If a member hears nothing from \
+             the leader for MAX ms, it waits for a further random time of up to (MAX - MIN) ms, and then \
+             starts an election. MAX must be longer than a round trip between members plus a few heartbeat \
+             intervals. You do not need higher values for slow disks"),
     node!("drain", "SECONDS", drain, |text| number(text, 0..=COUNT_MAX)?).default("40")
         .means("The longest time for which a stopping node keeps serving clients whose route still points to this node. \
                 Clients renew their routes every 30 s. The node stops sooner if all these clients have left. A second stop \
@@ -314,21 +321,22 @@ static START_SETTINGS: &[Setting] = &[
         .list(" ").default(DEFAULT_LEVELS).rocketmq("messageDelayLevel")
         .means("The durations of the delay levels, in s, m, h or d. All nodes need the same list"),
     node!("dedup_window_ms", "MS", dedup.span, |text| Duration::from_millis(number(text, 0..=u64::MAX)?)).default("120000")
-        .means("How long the broker remembers the unique keys of messages, so that a retried send is stored only once. With 0, \
-                the broker stores every retried send again"),
+        .means("How long the broker remembers the id that the client gives each message (UNIQ_KEY), so that \
+             a retried send is stored only once. With 0, the broker stores every retried send again"),
     node!("dedup_window_keys", "PRODUCERS", dedup.producers, |text| number(text, 0..=u64::MAX)? as usize).default("20000")
-        .means("The number of producer processes for which the broker remembers the unique keys of the latest messages. The \
-                broker needs 600 bytes for each producer process"),
+        .means("The maximum number of producer processes for which the broker recognizes repeated sends. The \
+             broker needs 600 bytes of memory per process to remember the ids of that process's latest \
+             messages"),
     node!("threads", "NUMBER", threads, |text| Some(number(text, 1..=256)? as u16))
         .means("The number of threads that handle network traffic. The default is one thread per processor. On a machine with \
                 only two processors, the default is a single thread"),
     node!("log", "FILTER", log_filter, |text| logging::check_filter(text).map(|()| text.to_owned())?).default(logging::DEFAULT_FILTER)
-        .means("The lowest level that is logged, for the whole program or for each Rust crate, such as `warn` or \
-                `info,raftmq_raft=debug`"),
+        .means("The lowest level that is logged, such as `warn`. You can also set a level for one part of \
+             the program (a Rust crate), as in `info,raftmq_raft=debug`"),
     node!("log_format", "text|json", log_format, |text| LogFormat::parse(text)?).default("text")
         .means("The format of log lines"),
     node!("histogram_topics", "LIST", histogram_topics, |text| values::topics(text)?).list(",")
-        .means("Topics that get histograms of their own in the metrics, separated by commas"),
+        .means("The topics for which the metrics have separate histograms. Separate the names with commas"),
     node!("client_metrics_collector", "HOST:PORT", client_metrics_collector, |text| Some(values::host_and_port(text)?))
         .means("The address of an OpenTelemetry collector (OTLP over gRPC). The broker tells gRPC clients to push their own \
                 metrics to this collector"),

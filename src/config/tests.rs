@@ -106,8 +106,13 @@ fn value_of_the_group_is_reported_if_it_overrides_a_flag_or_variable() {
     let current: Vec<_> = group.values().collect();
     let lines: Vec<_> = args.group_values.iter().filter_map(|own| own.difference("a", &current)).collect();
     assert_eq!(lines.len(), 2, "{lines:?}");
-    assert!(lines[0].starts_with("RAFTMQ_TRACE=false does not apply, as a has traceOn=true"));
-    assert!(lines[1].starts_with("--max-topics 9 does not apply, as a has maxTopicCount=8"));
+    assert!(
+        lines[0]
+            .starts_with("RAFTMQ_TRACE=false does not apply, because the broker group a has traceOn=true")
+    );
+    assert!(
+        lines[1].starts_with("--max-topics 9 does not apply, because the broker group a has maxTopicCount=8")
+    );
 }
 
 #[test]
@@ -238,10 +243,10 @@ fn invalid_line_is_quoted_with_its_place_and_remedy() {
 fn missing_and_contradictory_settings_name_their_remedy() {
     for (content, variable, flags, expected) in [
         ("", "", "", "3 problems:\n  id is not set: add it to raftmq.toml, or pass a flag such as --id 1"),
-        (REQUIRED, "", "--id 2", "peers has no member 2, the id of this node: add it"),
+        (REQUIRED, "", "--id 2", "this node has the id 2, but the setting `peers` lists no member"),
         (REQUIRED, "", "--id 0", "--id 0: expected a whole number from 1 to 65535"),
         (REQUIRED, "x\n", "--drain 1", "RAFTMQ_DRAIN=\"x\\n\": expected a whole number"),
-        (REQUIRED, "", "--raft 0.0.0.0:10912", "set secret_file"),
+        (REQUIRED, "", "--raft 0.0.0.0:10912", "Set `secret_file`"),
         (REQUIRED, "", "--secret-file /no/such", "there is no file /no/such: copy"),
         (REQUIRED, "", "--listen 0.0.0.0:10911", "set advertise"),
         (REQUIRED, "", "--preferred --never-lead", "--preferred true cannot be used with --never-lead true"),

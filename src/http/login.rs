@@ -101,15 +101,16 @@ impl Gate {
                 };
                 return ProblemKind::Unavailable.with(format!(
                     "this node cannot check logins: it has no users yet, or no leader is reachable to \
-                     confirm that its users are up to date. To log in now, ask another node; {remedy}"
+                     confirm that its users are up to date. To log in now, connect to another node, or set \
+                     RAFTMQ_CLIENT_ACL_KEY_FILE to the path of the nodes' acl_key_file; {remedy}"
                 ));
             }
             self.count_failures(peer.ip(), has_password.into());
             request.inspect(|request| self.access.audit.record_denial(&claimed, peer, request, &denial));
             let cause = if has_password { "the user or the secret is wrong: " } else { "" };
             ProblemKind::LoginRequired.with(format!(
-                "{cause}log in with the header `Authorization: Bearer NAME:SECRET`; commands read \
-                 RAFTMQ_CLIENT_TOKEN"
+                "{cause}log in with the header `Authorization: Bearer NAME:SECRET`. For `raftmq` \
+                 commands, put the token in the environment variable RAFTMQ_CLIENT_TOKEN"
             ))
         })
     }
@@ -129,8 +130,8 @@ impl Gate {
                 Ok(self.login_cookie(user, peer))
             }
             _ => Err(ProblemKind::Forbidden.with(
-                "cannot log in, because this user has no role in the web UI: an owner can give the user a \
-                 role with `raftmq user set`",
+                "cannot log in, because your account has no role in the web UI: ask a user who has the \
+                 role `own` to give you a role with `raftmq user set`",
             )),
         }
     }

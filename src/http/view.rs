@@ -197,7 +197,8 @@ pub(super) fn not_ready_reason(status: &GroupStatus) -> Option<String> {
         (Some(reason), ..) => format!("stopped: {reason}"),
         (None, Some(reason), _) => format!("it waits: {reason}"),
         (None, None, Role::Leader) => {
-            "it leads, but has not applied all committed entries yet, or too few voters answer".to_owned()
+            "it leads, but either it has not applied all committed entries yet, or too few voters answer"
+                .to_owned()
         }
         (None, None, role) => format!("this {} has no leader", role_name(role)),
     })

@@ -146,10 +146,10 @@ impl raftmq_web::Host for WebHost {
     }
 
     fn log_in(&self, request: &Parts, name: &str, secret: &str) -> Result<String, Problem> {
-        let gate = self
-            .gate
-            .as_ref()
-            .ok_or_else(|| ProblemKind::Refused.with("access control is off, so there is no login"))?;
+        let gate = self.gate.as_ref().ok_or_else(|| {
+            ProblemKind::Refused
+                .with("access control is off, so there is no login, and you do not need to log in")
+        })?;
         gate.log_in(name, secret, peer_of(request)?)
     }
 
@@ -168,16 +168,24 @@ mod tests {
 
     #[test]
     fn document_of_operations_is_current() {
+        use raftmq_access::{Actions, Role};
+        use raftmq_api::Permission;
+
         let description = raftmq_api::openapi();
         let row = |spec: &raftmq_api::Spec| {
             let summary =
                 description["paths"][spec.path][spec.method.to_lowercase()]["summary"].as_str().unwrap();
-            format!("| `{} {}` | {summary} | {} |\n", spec.method, spec.path, spec.permission.describe())
+            let needs = match spec.permission {
+                Permission::Role(Role::View) => String::new(),
+                Permission::Group(actions) => Actions::of(actions).names().join(" or "),
+                other => other.describe(),
+            };
+            format!("| `{} {}` | {summary} | {needs} |\n", spec.method, spec.path)
         };
         let rows: String = raftmq_api::OPERATIONS.iter().map(row).collect();
         crate::generated_pages::check_page(
             "docs/reference/api.md",
-            &format!("\n| request | operation | needs |\n|---|---|---|\n{rows}\n"),
+            &format!("\n| request | operation | also needs |\n|---|---|---|\n{rows}\n"),
         );
     }
 

@@ -80,7 +80,8 @@ impl MemberConfig {
         let configs: anyhow::Result<_> = groups.iter().map(|group| Self::new(args, group)).collect();
         if configs.is_ok() && args.namesrv.as_ref().map_or(args.namesrv_listen.is_none(), Vec::is_empty) {
             bail!(
-                "no name server is given: set namesrv (--namesrv), or namesrv_listen to run one in this process"
+                "no name server is given: set namesrv (--namesrv). Or set namesrv_listen to run a name \
+                 server in this process"
             );
         }
         configs
@@ -90,7 +91,8 @@ impl MemberConfig {
         let groups = args.groups();
         if args.peers.iter().all(|member| member.id != args.id) {
             bail!(
-                "peers has no member {}, the id of this node: add it to peers (--peers), or correct id",
+                "this node has the id {}, but the setting `peers` lists no member with that id: add this \
+                 node to `peers` (--peers), or correct the setting `id`",
                 args.id
             );
         }
@@ -103,8 +105,8 @@ impl MemberConfig {
             |other: &&ServedGroup| advertised_address(args, other).is_ok_and(|address| address == advertise);
         if groups.iter().filter(has_same_address).count() > 1 {
             bail!(
-                "clients cannot tell the broker group {name} from another broker group at {advertise}: give \
-                 each broker group a port of its own"
+                "the broker group {name} has the same address {advertise} as another broker group, so \
+                 clients cannot tell them apart: give each broker group a port of its own"
             );
         }
         let broker = BrokerConfig {
@@ -251,9 +253,9 @@ pub(crate) fn read_secret(args: &BrokerArgs, disk: &dyn Disk) -> anyhow::Result<
             return Ok(None);
         }
         bail!(
-            "the address {} of the setting raft accepts connections from other hosts without \
-             authentication: set secret_file (--secret-file) to a file that all members have, or set \
-             no_secret",
+            "the setting `raft` has the address {}, which accepts connections from other hosts without \
+             authentication. Set `secret_file` (--secret-file) to a file that contains the same secret on \
+             all members. Or, if nobody else can reach the network, turn on `no_secret`",
             args.raft
         );
     };
@@ -342,7 +344,7 @@ mod tests {
         assert_eq!(plan.broker.advertise, "127.0.0.1:10911");
         assert_eq!(plan.broker.namesrv, ["a:1", "b:2"]);
         for (line, why) in [
-            ("--id 3", "no member 3"),
+            ("--id 3", "has the id 3, but the setting `peers` lists no member"),
             ("--id 1 --listen 0.0.0.0:10911", "--advertise"),
             ("--id 1 --advertise 0.0.0.0:10911", "--advertise"),
             ("--id 1 --group b=127.0.0.1:1 --group b=127.0.0.1:2", "twice"),

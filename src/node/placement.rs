@@ -152,7 +152,10 @@ impl Placement {
             return Err(error);
         }
         for group in wanted.iter().filter(|group| members.get(&group.name).is_none()) {
-            tracing::info!(group = group.name, "the layout gives this node a member");
+            tracing::info!(
+                group = group.name,
+                "the layout has placed a replica of the broker group on this node"
+            );
             if let Some(refusing) = self.refusing.remove(&group.name) {
                 refusing.stop().await;
             }
@@ -272,7 +275,10 @@ impl Placement {
     }
 
     async fn stop(&mut self, member: &Member, members: &MemberSet) {
-        tracing::info!(group = member.name(), "the layout has no member on this node any more");
+        tracing::info!(
+            group = member.name(),
+            "the layout no longer places a replica of the broker group on this node"
+        );
         member.keep_logins();
         if let Some(running) = member.running().ok().filter(|_| self.is_obsolete(member.name())) {
             running.server.leave_routes_for_good().await;

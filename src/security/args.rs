@@ -20,13 +20,14 @@ pub(crate) struct SecurityArgs {
     /// The certificate's private key
     #[arg(long, value_name = "PATH")]
     pub(crate) tls_key_file: Option<PathBuf>,
-    /// The certificates of the trusted authorities
+    /// The certificates of the trusted certificate authorities
     #[arg(long, value_name = "PATH")]
     pub(crate) tls_ca_file: Option<PathBuf>,
     /// Ask clients for certificates
     #[arg(long, value_name = "none|optional|require", default_value = "none", value_parser = parse_client_auth)]
     pub(crate) tls_client_auth: ClientAuth,
-    /// Check the signature and the permission of every request, with the users of a registered broker group
+    /// Check the signature and the permission of every request. The name server gets the users from a broker group that has
+    /// registered with it
     #[arg(long)]
     pub(crate) acl: bool,
     /// The key that all nodes of the cluster share
@@ -38,16 +39,16 @@ pub(crate) struct SecurityArgs {
     pub(crate) admin_trust_loopback: bool,
     #[arg(skip)]
     pub(crate) trust_stored_users: bool,
-    /// The directory for the audit log. Default: audit in --dir
+    /// The directory for the audit log. Default: the subdirectory `audit` of the directory in --dir
     #[arg(long, value_name = "PATH")]
     pub(crate) audit_dir: Option<PathBuf>,
     /// The largest number of client connections
     #[arg(long, value_name = "NUMBER", default_value_t = 20_000, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=10_000_000))]
     pub(crate) max_connections: usize,
-    /// The largest number of connections from one IP address; 0 for any
+    /// The largest number of connections from one IP address. 0 means no limit
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub(crate) max_connections_per_address: usize,
-    /// The addresses of proxies that may name their clients with the PROXY protocol
+    /// The addresses of proxies that may pass on a client's address with the PROXY protocol
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = AddressPattern::parse)]
     pub(crate) proxy_protocol_from: Vec<AddressPattern>,
 }

@@ -24,16 +24,17 @@ pub(crate) struct CertArgs {
     /// The names and IP addresses by which clients and other nodes reach the node
     #[arg(value_name = "HOST", required_unless_present = "client", conflicts_with = "client", value_parser = parse_host)]
     hosts: Vec<String>,
-    /// The directory that has the certificate authority, and that gets the new files. A missing certificate authority is created
+    /// The directory that contains the files of the certificate authority. The new files are written there too. If the
+    /// directory has no certificate authority, the command creates one
     #[arg(long, default_value = "security")]
     dir: PathBuf,
-    /// The files are NAME.pem and NAME.key. Default: node, or client with --client
+    /// The files are NAME.pem and NAME.key. The default name is `node`. With --client, the default name is `client`
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     /// Issue a certificate for a client
     #[arg(long)]
     client: bool,
-    /// The time for which the certificate is valid
+    /// The number of days for which the certificate is valid
     #[arg(long, default_value_t = DEFAULT_DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: u32,
 }

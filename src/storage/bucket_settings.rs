@@ -94,8 +94,8 @@ fn check_bucket_settings(
     if let Some(missing) = login.iter().find(is_missing) {
         let all = login.join(" and ");
         bail!(
-            "the login for the bucket is incomplete, because {missing} is missing: set that variable, or \
-             unset {all} to use another login"
+            "the login for the bucket is incomplete, because {missing} is missing: set that variable. To \
+             log in to the bucket in another way, unset {all}"
         );
     }
     // The library panics at the first request if a value does not fit into a header.

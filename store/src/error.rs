@@ -22,7 +22,7 @@ pub enum StoreError {
         source: io::Error,
     },
     /// A file holds invalid bytes that a write torn by a crash cannot explain.
-    #[error("{} is corrupt at position {position} (physical offset {physical_offset}): {what}", path.display())]
+    #[error("{} is corrupt at byte {position} of the file (byte {physical_offset} of the whole log): {what}", path.display())]
     Corrupt {
         path: PathBuf,
         /// Position in bytes within that file.
@@ -36,7 +36,8 @@ pub enum StoreError {
     #[error("divergence: {0}")]
     Divergence(String),
     /// A setting differs from the one that the directory was created with.
-    #[error("{} was created with {what} = {found}, but is now opened with {wanted}", path.display())]
+    #[error("{} was created with {what} = {found}, but this node expects {wanted}. Check that this is the \
+         right data directory. If you have changed a setting, set its original value again", path.display())]
     Contradiction {
         /// The file that records the setting.
         path: PathBuf,
@@ -76,7 +77,7 @@ pub enum StoreError {
 #[derive(Debug, thiserror::Error)]
 pub enum UnreadableReason {
     /// The message has to be read from the disk, but the caller must not block; or from an archive.
-    #[error("the message is not in memory")]
+    #[error("the message has to be read from the disk first, because it is not in memory")]
     NotInMemory,
     /// The message or its unit is corrupt, or its archive is away.
     #[error(transparent)]

@@ -224,7 +224,7 @@ fn copy_never_takes_away_the_last_super_user() {
         log.lines().any(|line| line.contains("no-users") && line.contains("raftmq user copy --from NAME"))
     });
     let copy = format!("user copy --from broker-c --addr {}", cluster.address(1, PortKind::Admin));
-    let refusal = "broker-c has no enabled super user, so the copy would leave broker-a without a super user";
+    let refusal = "broker-c has no enabled super user (a user with the role `own`), so broker-a would have no super user afterwards";
     cluster.folder.expect(&copy, 6, refusal);
     cluster.manage(1, "user add owner --role own --broker broker-c");
     cluster.manage(1, "user set owner --enabled false --broker broker-c");
@@ -297,7 +297,7 @@ fn group_on_a_new_node_waits_for_the_users_of_a_group_that_is_down() {
     wait_until("the refusal of a change", || {
         let (status, output) = cluster.folder.run(&change);
         assert_ne!(status, 0, "{output}");
-        output.contains("no broker group that has them runs")
+        output.contains("no broker group that stores the users is running")
     });
     assert_eq!(broker_code(new_broker, FIRST_ADMIN), Some(response::SERVICE_NOT_AVAILABLE));
 
@@ -315,7 +315,9 @@ fn overview_names_the_users_that_differ_until_they_are_copied() {
     let tokens = ["user set admin --new-secret", "user add shop --role view"]
         .map(|command| cluster.manage(1, &format!("{command} --broker broker-a")));
     let overview = |token: &str| cluster.http_answer(1, "overview", token);
-    let details = "It also has client. It has another secret or other rights for admin. It lacks shop.";
+    let details = "These users exist on broker-b, but not on the other broker group: client. On broker-b, \
+                   these users have a different secret or different rights: admin. broker-b does not have \
+                   these users: shop.";
     wait_until("the finding", || overview(&tokens[0]).contains(details));
     let for_viewer = overview(&viewer);
     assert!(for_viewer.contains("broker-b has other users") && !for_viewer.contains("shop"), "{for_viewer}");

@@ -154,7 +154,7 @@ impl Site {
 #[test]
 fn drained_group_holds_orderly_consumers_back_until_it_is_empty() {
     let (site, guard) = (Site::start(), ProcessGroupGuard::new().unwrap());
-    site.expect("migrate plan", 1, "choose the new one with --to");
+    site.expect("migrate plan", 1, "choose the destination with --to");
     site.expect("migrate plan --to nobody", 1, "there is no broker nobody");
     site.expect("migrate status", 1, "has no running migration");
     site.expect(
@@ -248,7 +248,7 @@ fn undo_restores_the_routes_and_keeps_the_order() {
     site.commit(NEW, 1);
     assert!(undo.wait().unwrap().success());
     assert!(site.lock(request::LOCK_BATCH_MQ, OLD));
-    site.expect("migrate start --yes", 1, "this migration is undone");
+    site.expect("migrate start --yes", 1, "the previous migration is only partly undone");
     let delayed = Message::new("Orders", "later").with_delay_time_ms(3_600_000);
     site.with_client(async |client| {
         Producer::new(client, "shop").unwrap().send_to(&delayed, &queue(NEW)).await.unwrap()

@@ -81,7 +81,7 @@ fn file_gives_settings_to_a_new_group_and_later_edits_are_reported() {
     folder.expect(
         "config check",
         1,
-        "raftmq.toml:11: retention_hours = 24 does not apply, as broker-a has fileReservedTime=168",
+        "raftmq.toml:11: retention_hours = 24 does not apply, because the broker group broker-a has fileReservedTime=168",
     );
     folder.expect(&format!("config set retention_hours 0 --addr {admin}"), 2, "from 1 to");
     folder.expect(&format!("config set threads 2 --addr {admin}"), 2, "cannot change while a node runs");

@@ -47,7 +47,7 @@ fn last_member_forces_new_group_and_others_rejoin() {
         assert!(output.contains("has continued as a new broker group"), "{output}");
     }
     assert_eq!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);
-    assert_refused(&group, 2, "--force-new-quorum", "has gone on already");
+    assert_refused(&group, 2, "--force-new-quorum", "has already been recovered");
 
     // The old members also refuse to start later, even if no member of the new group is running.
     group.kill_node(1).unwrap();

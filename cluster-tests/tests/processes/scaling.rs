@@ -213,7 +213,7 @@ fn other_broker_groups_restart_while_the_layout_has_no_majority() {
     let (status, output) = cluster.run(5, "cluster overview --check");
     assert!(status == 1 && output.contains("broker-a"), "{output}");
     let (status, output) = cluster.run(5, "group create shipping");
-    assert!(status == 5 && output.contains("need a leader of broker-a"), "{output}");
+    assert!(status == 5 && output.contains("only while the broker group broker-a has a leader"), "{output}");
     cluster.succeed(5, "group create shipping --broker broker-b");
 }
 
@@ -347,7 +347,7 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
             scope.spawn(move || {
                 wait_until(change, || {
                     let (status, output) = cluster.run(1, change);
-                    status == 7 && output.contains("repeats the change on broker-b")
+                    status == 7 && output.contains("retries the change on these broker groups: broker-b")
                 });
             });
         }
@@ -356,7 +356,7 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     let mut replaced = (0, String::new());
     wait_until("the new secret", || {
         replaced = cluster.run(1, "user set dave --new-secret --yes");
-        replaced.0 == 7 && replaced.1.contains("repeats the change on broker-b")
+        replaced.0 == 7 && replaced.1.contains("retries the change on these broker groups: broker-b")
     });
     cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
     wait_until("the new login", || {
@@ -367,7 +367,9 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     let mut overview = String::new();
     wait_until("the changes", || {
         overview = cluster.succeed(2, "cluster overview");
-        !["has missed changes", "ask again", "no leader"].iter().any(|text| overview.contains(text))
+        !["has missed changes", "ask again", "has not checked yet", "no leader"]
+            .iter()
+            .any(|text| overview.contains(text))
     });
     let listed = |command, field: &str| {
         let items = cluster.json(4, command)["items"].as_array().unwrap().clone();
@@ -383,7 +385,10 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     assert_eq!(listed("settings list --search retention_hours --changed", "value"), [json!(["720", both])]);
     assert_eq!(listed("topic list", "name"), [json!(["Changed", both]), json!(["New", both])]);
     assert_eq!(cluster.json(4, "topic show Changed")["configs"][1]["ordered"], true);
-    assert!(overview.contains("broker-b overrides these settings of the cluster: max_topics."), "{overview}");
+    assert!(
+        overview.contains("broker-b has its own values, which differ from the cluster's values: max_topics."),
+        "{overview}"
+    );
 }
 
 /// A cluster whose broker group `broker-b` has got the users alice and bob, and has then lost its only node 4.
@@ -417,7 +422,7 @@ impl AbsentGroup {
 #[test]
 fn returning_broker_group_that_trusts_its_users_still_refuses_those_that_a_running_node_knows_as_revoked() {
     let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
-    wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
+    wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("retries the change"));
     wait_until("the removal at node 1", || !cluster.run(1, "user list --broker broker-a").1.contains("bob"));
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     let admin = cluster.address(4, PortKind::Admin);
@@ -454,7 +459,7 @@ fn returning_broker_group_that_trusts_its_users_still_refuses_those_that_a_runni
 fn returning_broker_group_accepts_no_login_until_the_first_one_has_a_leader() {
     let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
     cluster.kill(3);
-    wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("repeats the change"));
+    wait_until("the removal", || cluster.run(1, "user remove bob --yes").1.contains("retries the change"));
     [1, 2].into_iter().for_each(|node| cluster.kill(node));
     // Node 3 is a member of the first broker group, but has missed the removal too.
     cluster.spawn(3, &format!("--found {}", cluster.peers(FOUNDERS)));
@@ -652,7 +657,9 @@ fn topic_is_resized_and_spread_inside_the_cluster() {
     drop(connection);
     wait_for("of caches to return to broker-b");
     assert!(
-        cluster.succeed(1, "group forget-stopped caches --yes").contains("broker-b knew 1 stopped consumer")
+        cluster
+            .succeed(1, "group forget-stopped caches --yes")
+            .contains("broker-b has removed 1 stopped consumer")
     );
     cluster.succeed(1, "cluster layout --wait");
     wait_until("three queues", || queues() == [json!([3, 3]), json!([3, 3])]);

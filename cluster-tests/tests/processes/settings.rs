@@ -17,7 +17,7 @@ fn start_reports_a_flag_that_the_group_overrides() {
     stop(node);
 
     let node = start("--retention-hours 6 --max-topics 99");
-    let warning = "--max-topics 99 does not apply, as broker-a has maxTopicCount=77";
+    let warning = "--max-topics 99 does not apply, because the broker group broker-a has maxTopicCount=77";
     wait_until("the warning", || folder.read("output").contains(warning));
     assert!(!folder.read("output").contains("--retention-hours 6 does not apply"));
     stop(node);

@@ -46,8 +46,8 @@ impl PartSender {
 pub enum VerifyError {
     /// The folder is this broker group's, and it lacks the object or has other bytes under its key.
     #[error(
-        "the object {url} is missing, cut short or changed, but the log still has its messages: make sure \
-         that all members use the same archive, and find out what has changed the object"
+        "the archive file {url} is missing, incomplete or changed. The messages of that file are still in \
+         the log. Make sure that all members use the same archive, and find out what has changed the file"
     )]
     Lost { id: ObjectId, url: String },
     #[error(transparent)]

@@ -36,10 +36,10 @@ pub(super) struct AppendArgs {
     /// File size in MiB
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(16..=4096))]
     file_mib: u64,
-    /// Seconds per table cell in each round
+    /// The number of seconds for which each case is measured in each round
     #[arg(long, default_value_t = 0.5, value_parser = seconds)]
     seconds: f64,
-    /// Rounds; the table shows their medians
+    /// The number of rounds. The report shows the median of the rounds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Write a throughput chart to this SVG file

@@ -11,7 +11,7 @@ pub(super) struct RunDuration {
     /// Measured seconds, after the warm-up
     #[arg(long, default_value_t = 10.0, value_parser = seconds)]
     pub(super) seconds: f64,
-    /// Warm-up seconds, which are not measured
+    /// The number of seconds to run before the measurement begins
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     pub(super) warmup: f64,
 }

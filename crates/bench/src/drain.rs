@@ -30,13 +30,13 @@ const PAUSE_AFTER_ERRORS: Duration = Duration::from_millis(5);
 pub(super) struct DrainArgs {
     #[command(flatten)]
     pub(super) target: TargetArgs,
-    /// Send messages first until the queues hold this many
+    /// Before the measurement, send messages until the queues hold this many messages
     #[arg(long, value_name = "MESSAGES")]
     fill: Option<u64>,
-    /// Bytes of each body that `--fill` sends
+    /// The size in bytes of each message body that `--fill` sends
     #[arg(long, default_value_t = 128)]
     body_size: usize,
-    /// Connections; the queues are divided among them
+    /// The number of connections. Each connection reads a part of the queues
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=CONNECTIONS_MAX as i64))]
     connections: u32,
     /// Most messages per pull
@@ -45,7 +45,7 @@ pub(super) struct DrainArgs {
     /// Read the backlog over and over for this many seconds, instead of once
     #[arg(long, value_parser = seconds)]
     seconds: Option<f64>,
-    /// Warm-up seconds, which are not measured
+    /// The number of seconds to run before the measurement begins
     #[arg(long, default_value_t = 0.0, value_parser = seconds, requires = "seconds")]
     warmup: f64,
     /// Threads that generate the load
@@ -166,7 +166,7 @@ async fn prepare(args: &DrainArgs, world: &World) -> anyhow::Result<(Target, Vec
     let target = Target::find(&args.target, world).await?;
     if args.connections > target.queues {
         bail!(
-            "{} connections for {} queues: use at most one connection per queue",
+            "cannot use {} connections for {} queues: use at most one connection per queue",
             args.connections,
             target.queues
         );
@@ -182,7 +182,12 @@ async fn prepare(args: &DrainArgs, world: &World) -> anyhow::Result<(Target, Vec
     }
     let ranges = target.queue_ranges().await?;
     if count(&ranges) == 0 {
-        bail!("the topic {} of {} holds no messages", target.topic, target.addr);
+        bail!(
+            "cannot read a backlog, because the topic {} on {} holds no messages: add --fill to send \
+             messages first",
+            target.topic,
+            target.addr
+        );
     }
     Ok((target, ranges))
 }
@@ -361,7 +366,10 @@ mod tests {
             assert!(report.messages > 0 && report.errors == 0, "{report:?}");
             let impossible = args(&format!("--addr {addr} --connections 3 --queues 2"));
             let error = measure(&impossible, &World::system()).unwrap_err();
-            assert_eq!(error.to_string(), "3 connections for 2 queues: use at most one connection per queue");
+            assert_eq!(
+                error.to_string(),
+                "cannot use 3 connections for 2 queues: use at most one connection per queue"
+            );
         });
     }
 }

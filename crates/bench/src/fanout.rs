@@ -76,17 +76,17 @@ pub(super) struct FanoutArgs {
     /// Bytes of each body
     #[arg(long, default_value_t = 128)]
     body_size: usize,
-    /// Seconds between the last pull and the first send; pulls that have waited for half a second then count
-    /// as held
+    /// After starting all pull requests, wait this many seconds before the first send. If a pull request has been waiting
+    /// for half a second at that point, the report counts it as held (kept open by the broker)
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     settle: f64,
     /// Measured seconds, after the warm-up
     #[arg(long, default_value_t = 10.0, value_parser = seconds)]
     seconds: f64,
-    /// Warm-up seconds of sending, which are not measured
+    /// The number of seconds to send before the measurement begins
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     warmup: f64,
-    /// Process id of the server, to report its memory
+    /// The process id of the server. With this flag, the report includes the server's memory use
     #[arg(long)]
     pid: Option<u32>,
     /// Print the report as one line of JSON
@@ -177,7 +177,7 @@ impl ProcessMemory {
 pub(super) fn measure(args: &FanoutArgs, world: &World) -> anyhow::Result<FanoutReport> {
     ensure!(
         args.holds >= args.connections,
-        "{} pulls are too few for {} connections",
+        "{} pulls are too few for {} connections: each connection needs at least one pull",
         args.holds,
         args.connections
     );

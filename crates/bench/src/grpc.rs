@@ -28,7 +28,8 @@ const POLL: Duration = Duration::from_secs(20);
 /// Arguments of `bench grpc`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct GrpcArgs {
-    /// A member, or RocketMQ's proxy. All calls go there, whatever the route says. Default: the first node
+    /// The address of a member or of RocketMQ's proxy. All calls go to this address, even if the topic's route names other
+    /// addresses. Default: the first node
     /// that `raftmq context show` names
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) addr: Option<String>,
@@ -42,7 +43,7 @@ pub(super) struct GrpcArgs {
     group: String,
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// Sends or receives at a time on each connection
+    /// The number of sends or receives that each connection runs at the same time
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     in_flight: u32,
     /// Bytes of each body
@@ -51,10 +52,10 @@ pub(super) struct GrpcArgs {
     /// Messages to send or receive
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     messages: u64,
-    /// Messages that a receive asks for
+    /// The number of messages that each receive call asks for
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(i32).range(1..=32))]
     batch: i32,
-    /// Spread sends over this many lite topics. Receives then need a consumer group with lite.sub.wildcard
+    /// Spread sends over this many lite topics. To receive these messages, use a consumer group with the attribute lite.sub.wildcard
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     children: Option<u32>,
     /// Duration of the load `wait`
@@ -195,7 +196,10 @@ impl Load<'_> {
                     let left = self.left.get();
                     let entries = self.receive(connection).await?;
                     if entries.is_empty() && self.left.get() == left {
-                        bail!("{left} messages are missing: fill the topic first, or receive fewer");
+                        bail!(
+                            "{left} of the requested messages have not arrived: send more messages to the \
+                             topic, use a new consumer group, or ask for fewer messages"
+                        );
                     }
                     self.left.set(self.left.get().saturating_sub(entries.len() as u64));
                     try_join_all(entries.into_iter().map(|entry| self.acknowledge(connection, entry)))

@@ -36,10 +36,10 @@ pub(super) struct LatencyArgs {
     /// Measured messages
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     repeats: u32,
-    /// Warm-up messages, which are not measured
+    /// The number of messages to send before the measurement begins
     #[arg(long, default_value_t = 100)]
     warmup: u32,
-    /// Milliseconds from a pull to the send that answers it
+    /// Wait this many milliseconds between starting a pull and sending the message that the pull receives
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60_000))]
     pause_ms: u64,
     /// Bytes of each body

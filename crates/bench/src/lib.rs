@@ -73,11 +73,12 @@ pub struct BenchArgs {
 enum BenchMode {
     /// Pull a topic's backlog as fast as possible
     Drain(drain::DrainArgs),
-    /// Measure the time from a send to the response of a held pull, on an idle topic
+    /// Measure the time between sending a message and its arrival at a waiting consumer. The topic has no other traffic
     Latency(latency::LatencyArgs),
     /// Pop messages and acknowledge them
     Pop(pop::PopArgs),
-    /// Send, receive or wait with RocketMQ 5's gRPC protocol
+    /// Measure the performance of sending, of receiving, or of consumers that wait for messages. The test uses RocketMQ 5's
+    /// gRPC protocol
     Grpc(grpc::GrpcArgs),
     /// Send messages in transactions and commit each as soon as it is stored
     Transactions(transactions::TransactionArgs),
@@ -85,9 +86,9 @@ enum BenchMode {
     Queries(queries::QueryArgs),
     /// Send requests to a consumer and wait for its replies
     Requests(requests::RequestArgs),
-    /// Hold many pulls of many consumer groups open, and send messages to their topic
+    /// Measure sends to a topic on which many consumers of many consumer groups are waiting
     Fanout(fanout::FanoutArgs),
-    /// Append to a file, by write calls and through a memory map; needs no server
+    /// Compare two ways of appending to a file: with the system call write(), and with a memory map. This test needs no server
     Append(append::AppendArgs),
 }
 

@@ -32,13 +32,13 @@ pub(super) struct PopArgs {
     pub(super) target: TargetArgs,
     #[arg(long, value_enum, default_value_t = PopLoad::Acknowledge)]
     load: PopLoad,
-    /// Consumer group; a new one begins at the first message
+    /// The consumer group. A new consumer group begins at the first message
     #[arg(long, default_value = "bench-pop")]
     group: String,
     /// Messages to pop
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     messages: u64,
-    /// Consumers, each with a connection and one pop of up to 32 messages at a time
+    /// The number of consumers. Each consumer has its own connection, and pops up to 32 messages at a time
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1000))]
     consumers: u32,
     /// Print the report as one line of JSON
@@ -108,7 +108,8 @@ impl Consumer<'_> {
             }
             ensure!(
                 progressed.0.elapsed() < STALL_TIMEOUT,
-                "{} messages are missing: fill the topic first, or pop fewer",
+                "{} of the requested messages have not arrived: send more messages to the topic, use a new \
+                 consumer group, or ask for fewer messages",
                 left.get()
             );
         }

@@ -38,8 +38,8 @@ pub(super) struct QueryArgs {
     /// Queried keys of each kind
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     repeats: u32,
-    /// Seconds between finding the last message and the first query, as members and disks are still busy with
-    /// the sent messages
+    /// The number of seconds to wait before the measured queries begin, so that the nodes can finish writing. The wait
+    /// starts when a query finds the last message that was sent
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=3600))]
     settle: u64,
     /// Bytes of each body

@@ -22,16 +22,16 @@ use super::wire::STALL_TIMEOUT;
 /// Arguments of `bench requests`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct RequestArgs {
-    /// Name servers as host:port;host:port. Default: those of the cluster that `raftmq context show` names
+    /// Name servers as host:port;host:port. Default: the name servers of the cluster that `raftmq context show` prints
     #[arg(long)]
     pub(super) namesrv: Option<String>,
-    /// Topic; the broker creates it if its settings allow that
+    /// The topic. If the topic does not exist, the broker creates it, unless auto_create_topics is off
     #[arg(long, default_value = "BenchRequests")]
     topic: String,
     /// Requests in flight
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     in_flight: u32,
-    /// Bytes of each request and of each reply
+    /// The size in bytes of each request and of each reply
     #[arg(long, default_value_t = 128)]
     body_size: usize,
     #[command(flatten)]

@@ -34,10 +34,11 @@ pub(super) struct SendArgs {
     /// Number of connections
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=CONNECTIONS_MAX as i64))]
     connections: u32,
-    /// Requests in flight on each connection
+    /// The number of unanswered requests that each connection keeps open
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=IN_FLIGHT_MAX as i64))]
     in_flight: u32,
-    /// Sends a second over all connections; a latency then counts from the time at which the send was due
+    /// Send this many messages per second, over all connections together. Each latency is then measured from the time at
+    /// which the send was scheduled
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Bytes of each body

@@ -20,16 +20,16 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Arguments that select the broker and the topic.
 #[derive(Args, Clone, Debug)]
 pub(super) struct TargetArgs {
-    /// Name servers as host:port;host:port. Default: those of the cluster that `raftmq context show` names
+    /// Name servers as host:port;host:port. Default: the name servers of the cluster that `raftmq context show` prints
     #[arg(long)]
     pub(super) namesrv: Option<String>,
-    /// Broker address to use without a name server
+    /// Connect to the broker at this address, without asking a name server
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) addr: Option<String>,
-    /// Topic; the broker creates it if its settings allow that
+    /// The topic. If the topic does not exist, the broker creates it, unless auto_create_topics is off
     #[arg(long, default_value = "Bench")]
     topic: String,
-    /// Number of queues to use, from queue 0; by default those of the route
+    /// The number of queues to use, beginning with queue 0. Default: all queues of the topic
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     queues: Option<u32>,
 }
@@ -111,7 +111,11 @@ impl Target {
         let answer = connection.call(Command::request(code, header.to_ext()), CALL_TIMEOUT).await?;
         if answer.code != response::SUCCESS {
             let remark = answer.remark.as_deref().unwrap_or("no remark");
-            bail!("{} answers code {} to request {code}: {remark}", self.addr, answer.code);
+            bail!(
+                "{} has returned the response code {} for the request with code {code}: {remark}",
+                self.addr,
+                answer.code
+            );
         }
         let fields = OffsetResponse::decode(&answer)?;
         u64::try_from(fields.offset)

@@ -34,7 +34,7 @@ pub(super) struct TransactionArgs {
     /// Number of connections
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=CONNECTIONS_MAX as i64))]
     connections: u32,
-    /// Transactions in flight on each connection
+    /// The number of transactions that each connection keeps open at the same time
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     in_flight: u32,
     /// Bytes of each body

@@ -55,13 +55,14 @@ pub enum LimitReached {
     /// No more topics fit into the broker's registration request to the name servers. The field is the number of bytes that the
     /// existing topics take up in it.
     #[error(
-        "cannot add a topic, because the broker's registration with the name servers has reached its size \
-         limit (the topics take {0} bytes): delete unused topics"
+        "cannot add a topic, because the list of topics that the broker sends in its registration with \
+         the name servers has reached its size limit, at {0} bytes: delete unused topics"
     )]
     RegistrationBytes(usize),
     #[error(
-        "cannot create the consumer group: there are {0} subscription groups, which is the limit set by \
-         maxSubscriptionGroupCount. To have unused consumer groups deleted, set unusedGroupReservedTime"
+        "cannot create the consumer group: there are already {0} consumer groups, which is the limit set \
+         by maxSubscriptionGroupCount. To delete unused consumer groups automatically, set \
+         unusedGroupReservedTime"
     )]
     Groups(usize),
     /// Too many committed offsets. There is one for each queue of each consumer group.
@@ -101,13 +102,13 @@ pub enum LimitReached {
     ClientsPerGroup(usize),
     /// Too many memberships of clients in producer and consumer groups, over all connections.
     #[error(
-        "cannot register the client: all clients together have {0} memberships in consumer groups and \
-         producer groups, which is the limit"
+        "cannot register the client: the broker allows at most {0} memberships, and has reached this \
+         limit. A client has one membership for each of its consumer groups and producer groups"
     )]
     Memberships(usize),
     /// The clients of one connection have joined too many groups.
     #[error(
-        "cannot register the client: this connection has {0} memberships in consumer groups and producer \
+        "cannot register the client: this connection already belongs to {0} consumer groups and producer \
          groups, which is the limit"
     )]
     MembershipsPerConnection(usize),
@@ -116,8 +117,8 @@ pub enum LimitReached {
     PendingHalfMessages(usize),
     #[error(
         "cannot accept the message: {0} take {1} % of the usable disk space, which is the limit. Wait \
-         until some of them are delivered or decided, end some with `raftmq delay` or `raftmq \
-         transaction`, or enlarge the disks"
+         until they take less space, or enlarge the disks. You can also cancel delayed messages with \
+         `raftmq delay cancel`, or end open transactions with `raftmq transaction`"
     )]
     WaitingBytes(&'static str, u8),
     /// Too many commits and rollbacks of transactions are waiting to be written to the log.
@@ -139,13 +140,13 @@ pub enum LimitReached {
     #[error("cannot deliver more messages: {0} popped messages are not acknowledged, which is the limit")]
     InFlightMessages(usize),
     #[error(
-        "cannot recall another message: {0} recalled messages have not reached their delivery time yet, \
-         which is the limit"
+        "cannot recall another message: the broker remembers each recalled message until its delivery \
+         time, and has reached its limit of {0} recalled messages"
     )]
     Recalls(usize),
     #[error(
-        "cannot store another request mode: there are {0} request modes, which is the limit set by \
-         maxSubscriptionGroupCount. Delete unused consumer groups"
+        "cannot store another request mode (pull or pop): the broker already has {0} request modes, which \
+         is the limit set by maxSubscriptionGroupCount. Delete unused consumer groups"
     )]
     RequestModes(usize),
     /// The log accepts no more proposals at the moment.
@@ -184,15 +185,15 @@ pub enum ChildError {
     )]
     Bound(String),
     #[error(
-        "the consumer group {group} is bound to the topic {parent}: use that topic, or another consumer \
-         group"
+        "the consumer group {group} is bound to the topic {parent}, so it can consume only the lite \
+         topics of {parent}: use that topic, or another consumer group"
     )]
     OtherParent { group: String, parent: String },
     #[error("the topic {0} has no lite topics: set its attribute message.type to LITE")]
     NoParent(String),
     #[error(
-        "the consumer group {0} has the attribute lite.sub.wildcard, so it gets all lite topics without \
-         subscribing"
+        "cannot change the subscriptions, because the consumer group {0} has the attribute \
+         lite.sub.wildcard, so it gets all lite topics without subscribing"
     )]
     Wildcard(String),
     #[error(
@@ -201,8 +202,8 @@ pub enum ChildError {
     )]
     TooManyChildren(usize),
     #[error(
-        "cannot create another lite topic or light queue, because their names together are limited to {0} \
-         bytes: set lite.topic.expiration, or delete light queues"
+        "cannot create another lite topic or light queue: the names of all lite topics and light queues \
+         may have at most {0} bytes in total. Set lite.topic.expiration, or delete light queues"
     )]
     NameBytes(usize),
     #[error(
@@ -242,7 +243,8 @@ pub enum Error {
     OutcomeUnknown(String),
     /// The term changed before the request was appended to the log. The request had no effect.
     #[error(
-        "the request had no effect, because it was planned in Raft term {of}, but the current term is {now}"
+        "the request had no effect, because an election took place while the leader prepared it (the Raft \
+         term has changed from {of} to {now}): try again"
     )]
     TermChanged {
         /// The term in which the operation was planned.
@@ -289,8 +291,9 @@ pub enum Error {
     TopicNotReadable(String),
     /// The next message of a light queue is from a topic that a rule denies to the reader.
     #[error(
-        "cannot read the light queue, because its next message is from the topic {0}, and a rule denies \
-         the user Sub on Topic:{0}: remove that rule, or move the offset past the message"
+        "cannot read the light queue: its next message is from the topic {0}, and a rule denies this user \
+         the permission `Sub` (subscribe) on `Topic:{0}`. Remove that rule, or move the consumer group's \
+         offset past the message"
     )]
     TopicDenied(String),
     /// The group's `consumeBroadcastEnable` is off.
@@ -388,7 +391,7 @@ pub enum Error {
         max: u32,
     },
     /// The client id is empty or too long.
-    #[error("the client id is empty or too long: it has {0} bytes")]
+    #[error("the client id has {0} bytes, so it is either empty or too long")]
     ClientId(usize),
     #[error("the request lists {queues} queues, but the limit is {max}")]
     TooManyQueuesInRequest {

@@ -16,9 +16,12 @@ pub struct SqlError {
 pub enum SqlErrorKind {
     #[error("more than {EXPRESSION_BYTES_MAX} bytes")]
     TooLong,
-    #[error("more than {NESTING_MAX} parentheses and operators are nested inside each other")]
+    #[error(
+        "the expression is nested too deeply: the limit is {NESTING_MAX} levels of parentheses and \
+         operators"
+    )]
     TooDeep,
-    #[error("more than {OPERATIONS_MAX} operators and operands")]
+    #[error("the expression has more than {OPERATIONS_MAX} operators and operands")]
     TooLarge,
     #[error("more than {PROPERTIES_MAX} different properties")]
     TooManyProperties,
@@ -33,7 +36,7 @@ pub enum SqlErrorKind {
     Unexpected { expected: &'static str, found: String },
     #[error("expected a boolean operand")]
     NotBoolean,
-    #[error("an operand cannot be compared with <, <=, > or >=")]
+    #[error("only numbers can be compared with <, <=, > or >=")]
     NotOrdered,
     #[error("cannot compare with NULL (use IS NULL instead)")]
     ComparedWithNull,
@@ -50,7 +53,7 @@ pub enum SqlErrorKind {
 /// Reasons why the evaluation of a compiled expression can fail for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MatchError {
-    #[error("a property that is compared with a number is not a number")]
+    #[error("the filter compares a property with a number, but the value of that property is not a number")]
     NotANumber,
     #[error("a boolean cannot be compared with a string")]
     BooleanWithText,

@@ -200,8 +200,9 @@ pub fn vip_address(clients: SocketAddr) -> anyhow::Result<SocketAddr> {
     match clients.port().checked_sub(VIP_PORT_DISTANCE) {
         Some(port @ 1..) => Ok(SocketAddr::new(clients.ip(), port)),
         _ => anyhow::bail!(
-            "cannot open the VIP port for {clients}, because the VIP port must be {VIP_PORT_DISTANCE} \
-             below the client port: choose a higher port"
+            "cannot open the VIP port (a second port for clients) for the address {clients}, because the \
+             client port is too low. The number of the VIP port is the client port minus \
+             {VIP_PORT_DISTANCE}, so choose a higher client port"
         ),
     }
 }
@@ -549,7 +550,7 @@ impl BrokerServer {
             let connections = count_busy();
             tracing::warn!(
                 connections,
-                "stopping before all requests are answered, as the drain timeout is over"
+                "stopping before all requests are answered, because the drain timeout is over"
             );
         }
         self.unregister().await;

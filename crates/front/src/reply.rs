@@ -349,7 +349,7 @@ mod tests {
         write_result(&mut out, &request, Reply::body(vec![0; FRAME_LEN_MAX]));
         let answer = read(out);
         assert_eq!((answer.code, answer.opaque), (response::SYSTEM_ERROR, 7));
-        assert!(answer.remark.unwrap().contains("longer than"));
+        assert!(answer.remark.unwrap().contains("but the limit is"));
     }
 
     #[test]

@@ -57,8 +57,8 @@ impl Migration<'_> {
             let limit = self.cluster.profile(broker).await?.timer_seconds_max();
             ensure!(
                 seconds <= limit,
-                "cannot carry a message over, because it is due in {seconds} s, and {broker} only \
-                     takes timers of up to {limit} s: raise its timerMaxDelaySec, or wait"
+                "cannot carry a message over, because it is due in {seconds} s, and {broker} accepts only \
+                 delays of up to {limit} s: raise its timerMaxDelaySec, or wait"
             );
         }
         Ok(())

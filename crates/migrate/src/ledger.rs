@@ -66,7 +66,8 @@ impl Ledger {
             let (entries, rest) = bytes.as_chunks();
             ensure!(
                 rest.is_empty(),
-                "{} is corrupt: to carry the messages that it lists over again, empty this file",
+                "{} is corrupt: empty this file, and run the command again. The messages that were \
+                 already carried over then arrive twice",
                 path.display()
             );
             ledger.carried.extend(entries.iter().map(|entry| Fingerprint(u128::from_be_bytes(*entry))));

@@ -68,8 +68,8 @@ impl Migration<'_> {
     pub async fn plan(&mut self) -> anyhow::Result<()> {
         if self.record.is_undone && !self.record.is_finished {
             bail!(
-                "cannot start a migration, because this migration is undone but not finished: run \
-                     `raftmq migrate undo` and `raftmq migrate finish` first"
+                "cannot start a migration, because the previous migration is only partly undone: first \
+                 run `raftmq migrate undo`, and then `raftmq migrate finish`"
             );
         }
         self.choose_brokers().await?;

@@ -31,7 +31,10 @@ impl Migration<'_> {
         let brokers = self.cluster.brokers();
         let names: BTreeSet<_> = brokers.iter().map(|(name, _)| name.clone()).collect();
         if let Some(unknown) = old.iter().chain(new).find(|name| !names.contains(*name)) {
-            bail!("there is no broker {unknown} at the name servers, which have: {}", listed(&names));
+            bail!(
+                "there is no broker {unknown} at the name servers. The name servers list these brokers: {}",
+                listed(&names)
+            );
         }
         let new = match new {
             Some(new) => new.clone(),
@@ -66,13 +69,14 @@ impl Migration<'_> {
         match &groups[..] {
             [group] => Ok(group.clone()),
             [] => bail!(
-                "cannot find a RaftMQ broker group to move to: start one with these name servers in \
-                     --namesrv and a --broker-name that no old broker has. Or name the new broker with \
-                     --to"
+                "cannot find a RaftMQ broker group as the destination of the migration. Start a broker \
+                 group whose --namesrv lists the name servers of the old brokers, and give it a \
+                 --broker-name that no old broker has. If the destination is already running, name it with \
+                 --to"
             ),
             _ => bail!(
-                "cannot tell which broker group to move to, because {} are RaftMQ broker groups: choose \
-                 the new one with --to",
+                "cannot tell which broker group to move to, because there are several RaftMQ broker \
+                 groups ({}): choose the destination with --to",
                 listed(&groups)
             ),
         }
@@ -83,7 +87,7 @@ impl Migration<'_> {
         let mut topics = self.application_topics();
         if let Some(unknown) = self.options.topics.difference(&topics).next() {
             bail!(
-                "cannot migrate {unknown}, because it is not an application's topic on {}",
+                "cannot migrate {unknown}, because it is a system topic or does not exist on {}",
                 listed(&self.record.from)
             );
         }
@@ -205,7 +209,8 @@ impl Migration<'_> {
                     format!("use its {} queues on {broker}", config.write_queue_nums)
                 }
                 Some(_) => format!(
-                    "{broker} takes its sends already, so keys change their queues and lose their order"
+                    "{broker} already accepts messages for this topic, so messages with the same key may \
+                     move to other queues and arrive out of order"
                 ),
             };
             self.say(format!("topic {name}: {action}; {readers}"))?;

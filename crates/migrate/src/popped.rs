@@ -64,7 +64,10 @@ impl PopRecords {
                 let offsets = offsets.batch.unwrap_or_else(|| Vec::from_iter(offsets.single));
                 self.acknowledged.extend(offsets.into_iter().map(|offset| (pop.clone(), offset)));
             }
-            tag => bail!("the record of a pop has the unknown tag {tag:?}"),
+            tag => bail!(
+                "cannot read the old broker's record of popped messages, because the record has the \
+                 unknown type (tag) {tag:?}"
+            ),
         }
         Ok(())
     }

@@ -62,7 +62,7 @@ pub struct NamesrvConfig {
     pub broker_timeout: Duration,
     /// The largest number of client connections. Some more are accepted, for the brokers.
     pub clients_max: usize,
-    /// The largest number of connections from one IP address; 0 for any.
+    /// The largest number of connections from one IP address. 0 means no limit.
     pub connections_per_address_max: usize,
     /// `None` if requests are not checked.
     pub access: Option<NamesrvAccess>,

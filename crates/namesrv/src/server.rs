@@ -243,8 +243,8 @@ impl Server {
                 )
             }
             Verdict::UsersUnknown => {
-                let remark = "this name server cannot check logins, because it has no users yet: ask another name \
-                     server";
+                let remark = "this name server cannot check logins, because it has no users yet, or no leader has \
+                     confirmed its users: ask another name server";
                 (Command::response_to(request, response::SYSTEM_ERROR).with_remark(remark), Then::Close)
             }
             Verdict::Refused { answer, is_authenticated } => {

@@ -54,21 +54,27 @@ pub(crate) enum TableError {
     Name { what: &'static str, len: usize },
     #[error("broker id {0} is negative")]
     NegativeId(i64),
-    #[error("broker {broker} belongs to cluster {expected}, not to {found}")]
+    #[error(
+        "the registration is refused, because the broker {broker} belongs to cluster {expected}, not to \
+         {found}"
+    )]
     Cluster { broker: String, expected: String, found: String },
     #[error(
-        "{addr} says it leads {broker} in term {found}, but that broker group already had a leader in \
-         term {known}"
+        "the registration is refused as outdated: {addr} says it leads {broker} in Raft term {found}, but \
+         that broker group already had a leader in term {known}"
     )]
     StaleTerm { addr: String, broker: String, found: i64, known: i64 },
-    #[error("{addr} has already sent a newer registration for {broker}")]
+    #[error(
+        "the registration is refused as outdated, because {addr} has already sent a newer registration \
+         for {broker}"
+    )]
     Stale { addr: String, broker: String },
     #[error(
-        "{addr} sent topic changes for {broker} that are based on an unknown registration: the broker has \
-         to register everything again"
+        "{addr} sent only the changed topics of {broker}, but this name server does not have the earlier \
+         list of topics: the broker has to register all its topics again"
     )]
     UnknownBaseVersion { addr: String, broker: String },
-    #[error("topic {topic:?} has {what} {found}, but the value must be from 0 to {QUEUES_MAX}")]
+    #[error("{what} of the topic {topic:?} is {found}, but must be from 0 to {QUEUES_MAX}")]
     Queues { topic: String, what: &'static str, found: i32 },
     #[error("the number of {what} has reached its limit of {limit}")]
     Full { what: &'static str, limit: usize },

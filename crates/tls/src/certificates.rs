@@ -33,7 +33,7 @@ const CHECKS_PER_WARNING: u64 = 3600;
 /// The PEM files of a node or a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificates of the trusted authorities.
+    /// The certificates of the trusted certificate authorities.
     pub ca: PathBuf,
     /// The own certificate, followed by any intermediate ones. A client needs it only if servers ask for it.
     pub certificate: Option<PathBuf>,

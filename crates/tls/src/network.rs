@@ -110,7 +110,7 @@ impl Tls {
                 if !self.is_enforced
                     && (self.peers == PeerKind::Clients || !is_about_certificate(&error)) =>
             {
-                tracing::debug!(address, %error, "connecting without TLS, as the mode is permissive");
+                tracing::debug!(address, %error, "connecting without TLS, because the mode is permissive");
                 below.connect(address).await
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData && self.peers == PeerKind::Members => {

@@ -109,7 +109,8 @@ async fn read_client(stream: &mut Stream, proxy: SocketAddr) -> io::Result<Socke
                 tracing::warn!(
                     event = "host-setup",
                     address = %proxy.ip(),
-                    "a connection is refused, as its PROXY header is invalid or too long: check that proxy"
+                    "a connection is refused, because its PROXY header is invalid or too long: check that \
+                     proxy"
                 );
                 return Err(io::ErrorKind::InvalidData.into());
             }

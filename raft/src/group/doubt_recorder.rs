@@ -24,7 +24,8 @@ pub(super) async fn record_doubts(
         if let Ok(Some(change)) = Change::from_commands::<ClockDoubts>(clocks.doubt_commands()) {
             // Full disks have to accept this, as the messages of an unrecorded end do not age.
             if let Err(error) = proposer.propose(change, Some(term), Purpose::FreeingSpace).await {
-                tracing::debug!(%error, "the doubt about the broker group's clock is not recorded yet");
+                tracing::debug!(%error, "the log does not record yet that the voters' clocks have begun or ceased \
+                     to disagree");
             }
         }
         clocks.wait_for_tick(RECORD_INTERVAL).await;

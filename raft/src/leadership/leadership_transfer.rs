@@ -181,8 +181,8 @@ impl FullDiskStepDown {
         tracing::warn!(
             event = "disk-full",
             successor = node_of(*target),
-            "the disks of a majority are full and lack the last entries, so a member without these entries \
-             will become the leader"
+            "a majority of the members cannot store the last log entries, because their disks are full. \
+             So a member without these entries will become the leader"
         );
         leases.renounce_leases();
         leases.pause_campaigns(CAMPAIGN_PAUSE);

@@ -141,8 +141,8 @@ fn describe_outage(joint_config: &JointConfig, answering: &BTreeSet<NodeId>) -> 
     let silent: BTreeSet<_> = voters.difference(answering).map(|id| node_of(*id)).collect();
     let silent: Vec<_> = silent.iter().map(u64::to_string).collect();
     format!(
-        "the broker group has lost its majority and stores nothing: of its {} voters, these do not answer: \
-         node {}",
+        "the broker group has lost its majority and stores nothing. It has {} voters, and these voters do \
+         not answer: node {}",
         voters.len(),
         silent.join(", node ")
     )
@@ -158,7 +158,7 @@ mod tests {
         let reason =
             |answering: &[NodeId]| describe_outage(&three.into(), &answering.iter().copied().collect());
         assert!(
-            reason(&[3]).ends_with("of its 3 voters, these do not answer: node 1, node 2"),
+            reason(&[3]).ends_with("It has 3 voters, and these voters do not answer: node 1, node 2"),
             "{}",
             reason(&[3])
         );

@@ -783,4 +783,11 @@ mod tests {
             assert_eq!(own.address_of(recorded.raft_id ^ 1 << 40), None);
         });
     }
+
+    #[test]
+    fn reasons_that_released_members_look_for_keep_their_words() {
+        assert_eq!(NOT_JOINED_REASON, "one of the two members has not joined a group yet");
+        assert_eq!(DISK_FULL_REASON, "the member's disk is full: it accepts no entries");
+        assert_eq!(NO_MEMBER_REASON, "this process has no member of the group");
+    }
 }

@@ -52,7 +52,7 @@ impl Peers {
                 match threads.run(write).await {
                     Some(Ok(written)) => self = written,
                     // The checkpoints name the members too, only later.
-                    Some(Err(error)) => tracing::debug!(%error, "the file {PEERS_FILE} is not written"),
+                    Some(Err(error)) => tracing::debug!(%error, "the file {PEERS_FILE} could not be written"),
                     None => return,
                 }
             }

@@ -114,7 +114,10 @@ pub enum ChangeError {
     #[error("a change without a command")]
     Empty,
     /// A newer release has written the change.
-    #[error("a change of feature level {level}; this release reads up to level {max_feature_level}")]
+    #[error(
+        "a log entry needs feature level {level}, but this release reads only up to level \
+         {max_feature_level}: install a newer release"
+    )]
     TooNew {
         /// The feature level that a member needs to read the change.
         level: FeatureLevel,
@@ -122,33 +125,36 @@ pub enum ChangeError {
         max_feature_level: FeatureLevel,
     },
     /// The change has feature level 0, but levels start at 1.
-    #[error("a change has the invalid feature level 0")]
+    #[error("a log entry is invalid, because it says that it needs feature level 0, which does not exist")]
     NoLevel,
     /// No table has this number.
-    #[error("a command belongs to the unknown table {0}")]
+    #[error(
+        "a log entry contains a kind of data (table {0}) that this release of RaftMQ does not know: check \
+         that all nodes run the same release"
+    )]
     Table(u8),
     /// The end of the command is missing.
-    #[error("a command of table {table} ends {missing} bytes early")]
+    #[error("a change of the replicated table {table} is truncated: {missing} bytes are missing")]
     Short {
         table: u8,
         /// Number of missing bytes.
         missing: usize,
     },
     /// The bytes are not a command of this table.
-    #[error("undecodable command of table {table}: {source}")]
+    #[error("a change of the replicated table {table} cannot be decoded: {source}")]
     Decode { table: &'static str, source: bincode::error::DecodeError },
     /// There are more bytes after the command.
-    #[error("{left} bytes behind the end of a command of table {table}")]
+    #[error("a change of the replicated table {table} is followed by {left} unexpected bytes")]
     Trailing {
         table: &'static str,
         /// Number of bytes after the command.
         left: usize,
     },
     /// The command cannot be encoded.
-    #[error("unencodable command of table {table}: {source}")]
+    #[error("a change of the replicated table {table} cannot be encoded: {source}")]
     Encode { table: &'static str, source: bincode::error::EncodeError },
     /// The change is larger than [`CHANGE_BYTES_MAX`].
-    #[error("a change of {0} bytes is over the limit of {CHANGE_BYTES_MAX}")]
+    #[error("the data of this change has {0} bytes, but the limit is {CHANGE_BYTES_MAX} bytes")]
     TooLarge(usize),
 }
 
@@ -652,11 +658,7 @@ pub(crate) mod tests {
         assert!(says(&[0, 1]).contains("level 0"));
         let mut longer = whole.clone();
         longer[2] += 1;
-        assert!(
-            says(&longer).contains("1 bytes behind the end of a command of table sum"),
-            "{}",
-            says(&longer)
-        );
+        assert!(says(&longer).contains("table sum is followed by 1 unexpected bytes"), "{}", says(&longer));
         assert_eq!(one.get(), 0);
     }
 
@@ -667,7 +669,7 @@ pub(crate) mod tests {
             new_tables(max_feature_level).2.apply(newer.as_bytes(), false).map_err(|e| e.to_string())
         };
         assert!(says(2).is_ok());
-        assert!(says(1).unwrap_err().contains("feature level 2; this release reads up to level 1"));
+        assert!(says(1).unwrap_err().contains("feature level 2, but this release reads only up to level 1"));
     }
 
     #[test]

@@ -307,7 +307,7 @@ async fn sole_member_serves_intact_messages_and_reports_corrupt_ones() {
     wait_for_leader(std::slice::from_ref(&group)).await;
     wait_until("the report of the corrupt frame", || group.status().corrupt_frames.len() == 1).await;
     let corrupt = &group.status().corrupt_frames[0];
-    assert!(corrupt.contains("commitlog") && corrupt.contains("position"), "{corrupt}");
+    assert!(corrupt.contains("commitlog") && corrupt.contains("at byte"), "{corrupt}");
     let units = group.store().queue("topic", 0).unwrap().read(0, 100);
     let is_intact = |at: usize| group.store().record(units[at].physical_offset, units[at].size).is_ok();
     assert!((0..10).all(|at| is_intact(at) == (at != 4)));

@@ -95,8 +95,9 @@ fn refuse_verb(place: &str, world: &World) -> Result<(), Problem> {
         return Ok(());
     }
     Err(ProblemKind::Invalid.with(format!(
-        "`raftmq backup` has no subcommands, so this would begin a new backup in the directory {place}. To examine a backup, run \
-         `raftmq log verify --backup PLACE`. To back up into that directory, write ./{place}"
+        "`raftmq backup` has no subcommands, so it would treat {place} as a directory and begin a new \
+         backup there. To examine a backup, run `raftmq log verify --backup PLACE`. If you do want to back \
+         up into that directory, write ./{place}"
     )))
 }
 
@@ -124,8 +125,8 @@ async fn back_up_before_expiry(
         }
     }
     bail!(
-        "{Expired}: {TOO_SLOW_REMEDY}. If you use an archive, you can also keep messages longer on the \
-         local disk"
+        "{Expired}: {TOO_SLOW_REMEDY}. If you use an archive, another remedy is to increase the time for \
+         which messages stay on the local disk"
     )
 }
 
@@ -262,9 +263,9 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
     let complete = Manifest::read(location, COMPLETE_FILE).await?;
     if let Some(other) = complete.as_ref().filter(|complete| complete.group_id != group_id) {
         bail!(
-            "{} has a backup of the broker group {}, but this broker group has the id {group_id}. A \
-             restored or recovered broker group gets a new id and needs a new backup, so choose \
-             another location",
+            "{} has a backup of the broker group with the id {}, but the broker group that you are \
+             backing up has the id {group_id}. A restored or recovered broker group gets a new id and \
+             needs a new backup, so choose another location",
             location.name(),
             other.group_id
         );
@@ -316,7 +317,8 @@ async fn finish(location: &Location, manifest: &Manifest) -> anyhow::Result<()> 
     let mut needed = manifest.parts.iter().map(Part::file_name).chain(manifest.snapshot_name());
     if let Some(missing) = needed.find(|file| !files.contains_key(file)) {
         bail!(
-            "cannot complete the backup, because {} was removed meanwhile: make only one backup at a time",
+            "cannot complete the backup, because {} was removed while the backup was running, perhaps by \
+             another backup: run only one backup at a time",
             location.name_of(&missing)
         );
     }

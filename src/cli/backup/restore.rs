@@ -31,13 +31,14 @@ pub(crate) struct RestoreArgs {
     /// bucket with a prefix
     #[arg(value_name = "PLACE")]
     place: String,
-    /// The data directory to create. For a node's additional broker groups, use groups/NAME inside the node's data directory
+    /// The data directory to create. For any broker group other than the node's first, use groups/NAME inside the node's
+    /// data directory, where NAME is the broker group's name
     #[arg(long, required_unless_present = "topic")]
     dir: Option<PathBuf>,
     /// The id of the node that will use the directory
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     id: u16,
-    /// The address at which other members will reach that node. Default: the node's address in the old broker group
+    /// The address at which other members will reach the restored node. Default: the node's address in the old broker group
     #[arg(long, value_name = "HOST:PORT", value_parser = raft_address)]
     raft: Option<String>,
     /// The name of the broker group to restore, if the backup contains several
@@ -59,8 +60,8 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     let backup = BackupLog::open(&args.place, args.broker.as_deref()).await?;
     if backup.manifest.is_unconfirmed {
         print_line(
-            "no leader answered the last run of this backup, so the backup's data may be older than its \
-             date suggests",
+            "no leader answered when this backup was last updated, so the backup's data may be older than \
+             its date suggests",
         )?;
     }
     let Some(path) = &args.dir else {
@@ -112,7 +113,8 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
         print_line(format_args!("older messages are in the archive: {}", archive_advice(args.as_copy)))?;
         if args.before_entry.is_some() && snapshot.is_some() {
             print_line(
-                "archived segments that are older than the backup's log are left out if they were archived after that entry",
+                "the restored broker group does not know the segments that were archived after the chosen \
+                 entry, even if their messages are older",
             )?;
         }
     }
@@ -135,7 +137,7 @@ fn check_last_entry(
     let last = manifest.parts.last().map_or(first, |last| last.last_entry);
     match before_entry {
         Some(index) if !(first..=last).contains(&index) => {
-            bail!("--before-entry {index}: expected an entry from {first} to {last}")
+            bail!("cannot use --before-entry {index}: expected an entry from {first} to {last}")
         }
         _ => Ok(()),
     }
@@ -221,7 +223,7 @@ async fn append_log(
             Some(Found::Corruption(corruption)) if next == 0 => bail!("{}", corruption.description),
             Some(Found::Corruption(corruption)) => {
                 bail!(
-                    "{}; --before-entry {next} restores everything before that file",
+                    "{}; to restore everything that comes before that file, add --before-entry {next}",
                     corruption.description
                 )
             }

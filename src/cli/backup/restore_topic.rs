@@ -199,7 +199,11 @@ impl Target {
             sleep(ROUTE_POLL_INTERVAL).await;
             self.client.routes().refresh_all().await;
         }
-        bail!("the name servers do not list {} on {}: check --namesrv", self.topic, self.broker)
+        bail!(
+            "the name servers do not list the topic {} on the broker {}: check --namesrv",
+            self.topic,
+            self.broker
+        )
     }
 
     /// Returns how far an earlier run came. Each queue must end with the backup's message of that place.

@@ -22,8 +22,14 @@ impl BackupLog {
         let location = match (broker_name, &root.folders().await?[..]) {
             (Some(name), _) => root.of_broker(name)?,
             (None, [name]) => root.of_broker(name)?,
-            (None, []) => bail!("{place} has no backup: name the location that you gave to `raftmq backup`"),
-            (None, names) => bail!("{place} has the folders {}: choose one with --broker", names.join(", ")),
+            (None, []) => bail!(
+                "no backup was found in {place}: use the same location that you gave to `raftmq backup`"
+            ),
+            (None, names) => bail!(
+                "{place} has the backups of several broker groups, in the folders {}: choose one with \
+                 --broker",
+                names.join(", ")
+            ),
         };
         let manifest = Manifest::read(&location, COMPLETE_FILE).await?;
         let manifest = manifest

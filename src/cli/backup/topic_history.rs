@@ -67,8 +67,8 @@ pub(super) async fn find(
         };
         let choices: Vec<_> = found.iter().map(choice).collect();
         bail!(
-            "{name} was deleted and created again. Choose one version of the topic, listed from old to \
-             new: {}",
+            "the topic {name} was deleted and created again, so it has several versions. Choose one of \
+             these versions (the oldest is first): {}",
             choices.join("; ")
         );
     }
@@ -97,7 +97,8 @@ async fn next_entry(frames: &mut Frames<BackupLog>) -> anyhow::Result<Option<Fra
             Some(Found::Frame(_)) => {}
             Some(Found::Corruption(corruption)) => {
                 bail!(
-                    "{}; `raftmq log verify` names the entry to give to --before-entry",
+                    "{}; to restore the intact part, find the first corrupt entry with `raftmq log \
+                     verify`, and give its index to --before-entry",
                     corruption.description
                 )
             }

@@ -50,7 +50,10 @@ pub(crate) async fn run(args: &DoctorArgs, world: &World) -> anyhow::Result<()> 
         && target.origin != DEFAULT_ORIGIN
         && !target.addresses.contains(&node)
     {
-        note(&format!("This examines this host and its node at {node}, whatever {} names.", target.origin));
+        note(&format!(
+            "This command examines this host and its node at {node}, and ignores the cluster that {} names.",
+            target.origin
+        ));
     }
     let mut findings = vec![settings, host::kernel(), host::open_files(), host::memory_maps(), host::clock()];
     findings.extend(config.args.exposure().map(|exposure| {

@@ -27,14 +27,12 @@ const NEW_GROUP_FLAGS: [&str; 8] =
     ["hosts", "cluster", "broker_name", "secure", "balancer", "balancer_source", "floating", "interface"];
 
 #[derive(clap::Args, Clone, Debug)]
-#[command(after_help = "A load balancer (--balancer) or a virtual IP (--floating) is recommended.\n\
-    Without one, a lost host can stop sends for 30 s or more.\n\nExamples:\n  \
-    raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --balancer 10.0.0.100\n  \
-    raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --floating 10.0.0.100 --interface eth0\n  \
-    raftmq init --add 10.0.0.4 --replace 10.0.0.2")]
+#[command(
+    after_help = "A load balancer (--balancer) or a virtual IP (--floating) is recommended.\nWithout a load balancer or a virtual IP, the loss of a host can stop sends for 30 s or more.\n\nExamples:\n  raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --balancer 10.0.0.100\n  raftmq init 10.0.0.1 10.0.0.2 10.0.0.3 --floating 10.0.0.100 --interface eth0\n  raftmq init --add 10.0.0.4 --replace 10.0.0.2"
+)]
 pub(crate) struct InitArgs {
-    /// The name or IP address at which clients and the other hosts reach each host. Three hosts survive the loss of one host, and five
-    /// hosts survive the loss of two
+    /// For each host, the name or IP address at which clients and the other hosts reach it. A cluster of three hosts keeps
+    /// working if one fails, and a cluster of five keeps working if two fail
     #[arg(required_unless_present = "add")]
     #[arg(value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
@@ -54,8 +52,9 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     #[arg(conflicts_with_all = ["floating", "interface"])]
     balancer: Option<String>,
-    /// The addresses from which load balancers connect to the nodes. These addresses may pass on a client's real address with the PROXY
-    /// protocol. Default: the value of --balancer, if that is an IP address
+    /// The addresses from which load balancers connect to the nodes. A connection from one of these addresses can report the
+    /// client's real address with the PROXY protocol, and the nodes trust that report. Default: the value of --balancer, if
+    /// that is an IP address
     #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = parse_ip)]
     #[arg(requires = "balancer", conflicts_with = "floating")]
     balancer_source: Vec<IpAddr>,
@@ -63,7 +62,7 @@ pub(crate) struct InitArgs {
     /// be a free address in their subnet
     #[arg(long, value_name = "IP", value_parser = parse_ip, requires = "interface")]
     floating: Option<IpAddr>,
-    /// The hosts' network interface in the subnet of the virtual IP
+    /// The name of the network interface that connects each host to the subnet of the virtual IP address (--floating)
     #[arg(long, value_name = "NAME", value_parser = parse_name, requires = "floating")]
     interface: Option<String>,
     /// Add this host to the broker group whose files are already in --out
@@ -72,7 +71,8 @@ pub(crate) struct InitArgs {
     /// The old host that the added host replaces
     #[arg(long, value_name = "HOST", value_parser = parse_host, requires = "add", conflicts_with = "hosts")]
     replace: Option<String>,
-    /// Let the added host join the cluster without a replica, instead of making it a voter of the first broker group
+    /// Let the new host join the cluster without becoming a member of any broker group yet. Without this flag, the host
+    /// becomes a voter of the first broker group
     #[arg(long, requires = "add", conflicts_with_all = ["hosts", "replace"])]
     join_cluster: bool,
     /// The id of the added node. Default: the next id that `init` has not used

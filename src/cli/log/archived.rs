@@ -27,10 +27,12 @@ pub(super) struct ArchivedArgs {
     /// The topic to read. You can also name a topic that was deleted
     #[arg(long)]
     topic: String,
-    /// The folder to read, if the archive has several folders for the broker group after a restore or a recovery
+    /// The id of the broker group, which selects the archive folder to read. After a restore or a recovery, the archive can
+    /// have several folders for one broker group
     #[arg(long, value_name = "ID")]
     group_id: Option<String>,
-    /// Only messages that were stored since this time or age, such as 2026-03-01T14:30 or 15m
+    /// Only messages that were stored since this time, such as 2026-03-01T14:30. You can also give an age, such as 15m for
+    /// 15 minutes ago
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// Only messages stored up to this time
@@ -86,7 +88,7 @@ pub(super) async fn print(args: &ArchivedArgs, broker: Option<&str>, now_ms: i64
     ensure!(!times.is_empty(), "--since has to be before --until");
     let place = Place::parse(&args.archive).map_err(|expected| {
         anyhow!(
-            "{} is not a valid location for an archive: name {expected}",
+            "{} is not a valid location for an archive: the location must be {expected}",
             quoted(&Place::without_login(&args.archive))
         )
     })?;
@@ -150,14 +152,14 @@ async fn choose_folder(parent: &Location, named: Option<&str>, flag: &str) -> an
     let folders = parent.folders().await?;
     match (named, folders.as_slice()) {
         (_, []) => bail!(
-            "cannot find an archive, because {} has no folder of objects: give the location that the nodes \
-             have in --archive",
+            "cannot find an archive, because {} contains no archived files: give the same location that \
+             the nodes use for --archive",
             parent.name()
         ),
         (None, [only]) => Ok(only.clone()),
         (Some(name), _) if folders.iter().any(|own| own == name) => Ok(name.to_owned()),
         _ => bail!(
-            "cannot tell which folder to read: choose a folder of {} with {flag}: {}",
+            "cannot tell which folder of {} to read. Use {flag} to choose one of these folders: {}",
             parent.name(),
             one_line(folders.join(", "))
         ),

@@ -19,8 +19,8 @@ impl DirectoryLog {
         StoppedStore::open(world.disk.clone(), dir).map(Self).map_err(|error| match error {
             StoreError::InUse { .. } => {
                 anyhow!(
-                    "{error}: stop the node that uses this directory, or read the running member with \
-                     --addr"
+                    "{error}: stop the node that uses this directory, or use --addr to read the data \
+                     through the running node"
                 )
             }
             other => other.into(),

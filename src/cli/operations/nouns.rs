@@ -51,7 +51,7 @@ impl<T: Args + Operation> Flags<T> {
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum Noun {
-    /// List, show, create, change, resize, spread or delete topics
+    /// List, show, create, change, resize or delete topics, or spread a topic over broker groups
     Topic(With<TopicVerb>),
     /// List, show, create, change or delete consumer groups, or find out why a consumer group lags
     Group(With<GroupVerb>),
@@ -70,7 +70,7 @@ pub(crate) enum Noun {
     Client(With<ClientVerb>),
     /// List or change the settings of a running cluster
     Settings(With<SettingsVerb>),
-    /// Show the archive of old messages, or take over the archive after a restore
+    /// Show the archive of old messages, or make a restored broker group the owner of the original broker group's archive
     Archive(With<ArchiveVerb>),
 }
 
@@ -96,9 +96,9 @@ pub(crate) enum TopicVerb {
         #[command(flatten)]
         attributes: TopicAttributes,
     },
-    /// Change the number of a topic's queues, while messages with the same key stay in order
+    /// Change the number of a topic's queues. Messages that the producer assigns to queues by the same ordering key stay in order
     Resize(Detachable<ResizeTopic>),
-    /// Extend a topic to more broker groups, while messages with the same key stay in order
+    /// Extend a topic to more broker groups, and keep the order of messages that have the same ordering key
     Spread(Detachable<SpreadTopic>),
     Delete(DeleteTopic),
 }
@@ -143,7 +143,7 @@ pub(crate) enum GroupVerb {
 // Names a queue as lists show it, or by its number.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct QueueArg {
-    /// Only this queue, such as broker-a/0. A number alone means that queue of each broker group
+    /// Only this queue, such as broker-a/0. If you give only a queue number, the queue with that number is used on each broker group
     #[arg(long, value_name = "BROKER/QUEUE")]
     queue: Option<String>,
 }
@@ -193,9 +193,9 @@ pub(crate) enum MessageVerb {
         #[command(flatten)]
         flags: Flags<ListMessages>,
     },
-    /// Find the newest messages with a key or an id
+    /// Find the newest messages that have the given key or id
     Search(Flags<SearchMessages>),
-    /// Show what happened to the messages with a key or an id: delays, delivery attempts, dead letters and resends
+    /// Show what happened to the messages that have the given key or id: delays, delivery attempts, dead letters and resends
     Timeline(Flags<SearchMessages>),
     /// Show a message with its body, its properties, its consumer groups and its timeline
     Show {
@@ -256,12 +256,12 @@ pub(crate) enum TransactionVerb {
     List(ListTransactions),
     /// Commit a transaction without asking its producer
     Commit {
-        /// BROKER/OFFSET, as the list shows it
+        /// The position of the transaction, in the form BROKER/OFFSET, as `raftmq transaction list` shows it
         position: String,
     },
     /// Roll a transaction back without asking its producer
     Rollback {
-        /// BROKER/OFFSET, as the list shows it
+        /// The position of the transaction, in the form BROKER/OFFSET, as `raftmq transaction list` shows it
         position: String,
     },
 }

@@ -385,7 +385,7 @@ impl Operator {
                 0 => problem,
                 resent => problem.kind.with(format!(
                     "{problem}; {resent} were resent before this error. To resend the remaining dead \
-                         letters, use --all"
+                     letters, use --all"
                 )),
             }
         })

@@ -39,7 +39,9 @@ impl TargetLayout {
     pub(super) async fn apply(&self, operator: &Operator, args: &CommonArgs) -> anyhow::Result<()> {
         if let Some((name, _)) = self.brokers.iter().find(|(name, _)| self.retire.contains(name)) {
             return Err(ProblemKind::Invalid
-                .with(format!("{name} cannot be both added and retired: name it once"))
+                .with(format!(
+                    "you cannot add and retire {name} in the same command: choose one of the two actions"
+                ))
                 .into());
         }
         let mut last = None;

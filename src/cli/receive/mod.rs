@@ -39,8 +39,8 @@ pub(crate) struct ReceiveArgs {
     /// Only messages whose properties match this SQL92 expression
     #[arg(long, conflicts_with = "tag")]
     sql: Option<String>,
-    /// Where to start: `last`, an offset that applies to each queue, a time such as 2026-03-01T14:30, or an age such as 15m. Default:
-    /// `first`
+    /// Where to start. Give `first` (the default), `last`, an offset, a time such as 2026-03-01T14:30, or an age such as
+    /// 15m. An offset applies to each queue
     #[arg(long, value_name = "POSITION", conflicts_with = "group")]
     from: Option<String>,
     /// End after this many messages
@@ -52,8 +52,9 @@ pub(crate) struct ReceiveArgs {
     /// Only messages with this key
     #[arg(long)]
     key: Option<String>,
-    /// Consume as a member of this consumer group, starting at its committed offsets. Messages that --tag or --key excludes count as
-    /// consumed. Without this flag, all messages are printed and no offsets are committed
+    /// Receive as a consumer in this consumer group, starting at its consumer offsets. If you also give --tag or --key, the
+    /// messages that do not match are skipped and count as consumed. Without --group, the command also prints messages that
+    /// were already consumed, and stores no consumer offsets
     #[arg(long)]
     group: Option<String>,
     /// Keep waiting for new messages until you press Ctrl-C
@@ -124,7 +125,7 @@ async fn until_signal(reading: impl Future<Output = anyhow::Result<()>>, follow:
         read = reading => read,
         name = signals.next() => {
             if !follow {
-                bail!("stopped by {name} before all messages were read");
+                bail!("the command was stopped by {name} before all messages were read");
             }
             Ok(())
         }

@@ -163,7 +163,8 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
             }
             name if STORED_FIELDS.contains(&name) => {}
             name => bail!(
-                "there is no field {}: put the message into \"body\", or use --format text to send the whole line",
+                "the JSON line has the unknown field {}: put the message into \"body\", or use --format \
+                 text to send the whole line",
                 quoted(name)
             ),
         }
@@ -216,7 +217,7 @@ mod tests {
         );
         assert_eq!(line.unwrap(), Line { body, keys: Some("a 7".into()), properties, ..Line::default() });
         assert_eq!(parse_json(br#"{"body": "/wA=", "is_base64": true}"#).unwrap().body, [255, 0]);
-        assert!(parse_json(br#"{"bdy": "x"}"#).unwrap_err().to_string().contains("no field \"bdy\""));
+        assert!(parse_json(br#"{"bdy": "x"}"#).unwrap_err().to_string().contains("unknown field \"bdy\""));
         assert_eq!(parse_json(br#"{"body": "x", "priority": 2}"#).unwrap().priority, Some(2));
         assert!(parse_json(br#"{"body": "x", "priority": -1}"#).is_err());
         assert!(parse_json(b"[1]").is_err());

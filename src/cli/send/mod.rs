@@ -67,11 +67,12 @@ pub(crate) struct SendArgs {
     /// The priority, 0 or higher, in a topic with message.type=PRIORITY. Messages with a higher priority are popped first
     #[arg(long, conflicts_with = "queue")]
     priority: Option<u32>,
-    /// The lite topic, in a topic with message.type=LITE. Such messages are sent one at a time to the topic's first broker group
+    /// The lite topic to send to. Its parent topic must have message.type=LITE. Messages for a lite topic are sent one at a
+    /// time, to the first of the broker groups that have the parent topic
     #[arg(long, value_name = "NAME", conflicts_with = "priority")]
     lite_topic: Option<String>,
-    /// Send to this queue, one message at a time, so that consumers get the messages in order. A number alone means that queue of the
-    /// topic's first broker group. Default: all queues in turn
+    /// Send to this queue, one message at a time, so that consumers get the messages in order. If you give only a queue
+    /// number, the queue is on the topic's first broker group. Default: all queues in turn
     #[arg(long, value_name = "BROKER/QUEUE", value_parser = parse_queue)]
     queue: Option<(String, u16)>,
     /// The producer group

@@ -41,13 +41,14 @@ const PROGRAM_VARIABLE: &str = "RAFTMQ_BIN";
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(
-    after_help = "Node N listens on port 10911 + 100(N-1) for clients, 9876 + (N-1) for name server queries, 8081 + (N-1) for \
-                  HTTP and 10912 + 100(N-1) for the other nodes. --port-offset is added to all these ports. The client ports of \
-                  additional broker groups are 10 apart. To run the nodes with another program, such as another release, set \
-                  RAFTMQ_BIN."
+    after_help = "Node 1 listens on port 10911 for clients, 9876 for name server queries, 8081 for HTTP and 10912 \
+         for the other nodes. For each further node, ports 10911 and 10912 increase by 100, and the other \
+         two ports increase by 1. --port-offset is added to all these ports. The client port of each \
+         additional broker group is 10 higher than that of the previous broker group. To run the nodes \
+         with another program, such as another release, set RAFTMQ_BIN."
 )]
 pub(crate) struct ClusterArgs {
-    /// The directory for the nodes' data and logs. Default: .cluster
+    /// The directory for the nodes' data and diagnostic log files. Default: .cluster
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     /// Add this number to all ports. Default: the port offset of the trial cluster in --dir, or 0
@@ -269,7 +270,7 @@ impl Cluster<'_> {
         };
         let started = tokio::select! {
             started = started => started,
-            name = signals.next() => Err(anyhow!("{name} while the trial cluster was starting")),
+            name = signals.next() => Err(anyhow!("the command received the signal {name} while the trial cluster was starting")),
         };
         if started.is_err() {
             self.dir.terminate(&NODES, true).await?;
@@ -392,7 +393,12 @@ impl Cluster<'_> {
     }
 
     async fn print_status(&self, is_json: bool) -> anyhow::Result<()> {
-        let hint = |error| anyhow!("{error}; `raftmq cluster overview` shows any other cluster");
+        let hint = |error| {
+            anyhow!(
+                "{error}; this command shows only the trial cluster. To see another cluster, run `raftmq \
+             cluster overview`"
+            )
+        };
         self.dir.check_group().map_err(hint)?;
         let print_row = |[node, pid, role, group, term, commit, leader, admin]: [&str; 8]| {
             print_line(format_args!(
@@ -435,10 +441,7 @@ impl Cluster<'_> {
             return print_json(&json!({ "items": items }));
         }
         for leader in unready_leaders {
-            note(&format!(
-                "warning: {leader}, but is not ready, perhaps because a majority of the nodes is not \
-                 available. `raftmq status` shows the cause"
-            ));
+            note(&format!("warning: {leader}, but is not ready. `raftmq status` shows the cause"));
         }
         Ok(())
     }
@@ -465,7 +468,7 @@ impl Cluster<'_> {
                 (Some(found), _) => return Ok(found),
                 _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 (_, Some(node)) => bail!(
-                    "the supervisor of node {node} has started no broker within {seconds} s{}",
+                    "the supervisor of node {node} has not started a broker within {seconds} s{}",
                     self.dir.log_end(node)
                 ),
                 (_, None) => {

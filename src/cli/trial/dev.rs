@@ -36,8 +36,8 @@ pub(crate) struct DevArgs {
     /// Add this number to all ports. The data is then in ~/.raftmq/dev-N instead of ~/.raftmq/dev
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(..=PORT_OFFSET_MAX))]
     port_offset: u16,
-    /// Turn on TLS and access control, and create certificates, an administrator and a client account. Security stays on for this data
-    /// directory
+    /// Turn on TLS and access control, and create certificates, an administrator and a client account. Once you have used
+    /// this flag, TLS and access control stay on for this data directory
     #[arg(long)]
     secure: bool,
     #[command(flatten)]

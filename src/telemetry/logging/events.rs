@@ -21,7 +21,7 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
          accepts; a new node needs `raftmq member add`",
     ),
     event("member-stopped", "remove the cause that this line names; the member then starts again by itself"),
-    event("membership-stalled", "start the nodes that `raftmq member list` shows as away"),
+    event("membership-stalled", "start the nodes that `raftmq member list` shows as down"),
     event("two-groups", "stop one of the two broker groups permanently"),
     event("broker-restarted", "read the broker's last lines above, and check the machine's memory and load"),
     event("name-server-unreachable", "start that name server, or correct the setting namesrv"),

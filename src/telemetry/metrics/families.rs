@@ -86,7 +86,8 @@ pub(super) static FAMILIES: &[Family] = &[
         write_dead_letters),
     member(("rocketmq_half_messages", Gauge, &["producer_group"]), "Transactions that are neither committed nor rolled back. Leader only",
         |m, out| m.broker.half_messages.iter().try_for_each(|(group, count)| out.number(&[group], *count))),
-    member(("rocketmq_timer_enqueue_lag", Gauge, &[]), "Delayed messages that have a delivery time, and that the scheduler has not read yet. Leader only",
+    member(("rocketmq_timer_enqueue_lag", Gauge, &[]), "Number of delayed messages that the broker has stored but has not scheduled for delivery yet. \
+         Messages with a delay level are not counted. Leader only",
         |m, out| m.broker.unscanned_timers.map_or(Ok(()), |count| out.number(&[], count))),
     member(("rocketmq_producer_connections", Gauge, &["language", "version", "protocol_type"]), "Producers that are connected to any member. Leader only",
         |m, out| m.broker.producers.iter().try_for_each(|c| {
@@ -121,7 +122,8 @@ pub(super) static FAMILIES: &[Family] = &[
         |m, out| out.number(&[], m.is_ready.into())),
     member(("raftmq_leader", Gauge, &[]), "1 if this member is the leader",
         |m, out| out.number(&[], (m.status.role == Role::Leader).into())),
-    member(("raftmq_lease_held", Gauge, &[]), "1 if this member is the leader and holds the lease. The lease is the right to lead for a limited time, which a majority of the voters grants",
+    member(("raftmq_lease_held", Gauge, &[]), "1 if this member is the leader, and a majority of the voters has recently confirmed its \
+         leadership. This confirmation is called the lease",
         |m, out| out.number(&[], m.holds_lease.into())),
     member(("raftmq_lease_losses", Counter, &[]), "Number of times that this member has lost or given up the leader's lease",
         |m, out| out.number(&[], m.raft.lease_losses)),
@@ -207,7 +209,8 @@ pub(super) static FAMILIES: &[Family] = &[
     member(("raftmq_expired_unconsumed_messages", Counter, &["topic", "consumer_group"]), "Messages that expired before a consumer group consumed them",
         |m, out| m.broker.unconsumed_losses.iter().try_for_each(|loss| out.number(&[&loss.topic, &loss.group], loss.messages))),
     member(("raftmq_priority_lag_messages", Gauge, &["topic", "consumer_group", "priority"]),
-        "A consumer group's lag for each priority of a priority topic. The consumer group's retry topic for that topic is reported separately in the same way. Leader only", write_priority_lags),
+        "A consumer group's lag for each priority of a priority topic. The retries of these messages are \
+         counted separately, under the name of their retry topic. Leader only", write_priority_lags),
     member(("raftmq_disk_size_bytes", Gauge, &[]), "Size of the data directory's disk",
         |m, out| write_disk(m, out, |disk| disk.total_bytes)),
     member(("raftmq_disk_free_bytes", Gauge, &[]), "Free space on the data directory's disk",

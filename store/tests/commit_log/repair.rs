@@ -82,7 +82,11 @@ fn corrupt_frame_is_found_and_repaired_from_other_member() {
                 assert!(store.record_at(at + FRAME_HEADER_LEN).is_none());
             }
             wait_until("the corrupt frame is found", || corrupt_offsets(&store) == [at]);
-            assert!(store.corrupt_frames()[0].description.contains(&format!("position {}", at % SEGMENT)));
+            assert!(
+                store.corrupt_frames()[0]
+                    .description
+                    .contains(&format!("at byte {} of the file", at % SEGMENT))
+            );
             // A repair is refused with no bytes, with garbage, and with log bytes that start at the wrong position.
             let right = &bytes[at as usize..];
             for wrong in [&[][..], &[1; 500], &right[1..], &right[header.frame_len()..]] {

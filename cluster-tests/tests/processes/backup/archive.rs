@@ -115,7 +115,7 @@ fn archived_messages_outlive_their_leader_and_their_group() {
     site.manage("topic delete Orders --yes", "");
     wait_until("deletions", || objects(&archive).is_subset(&inherited));
     assert_eq!(objects(&archive), inherited);
-    site.folder.expect(&salvage, 1, "with --group-id");
+    site.folder.expect(&salvage, 1, "Use --group-id");
     let group_id = damaged.parent().unwrap().file_name().unwrap().to_str().unwrap();
     let rest = site.folder.expect(&format!("{salvage} --group-id {group_id}"), 1, "it has no footer");
     assert!(rest.contains(salvaged.lines().last().unwrap()));

@@ -115,10 +115,15 @@ fn commands_print_what_the_transcript_says() {
 #[test]
 fn transcript_has_every_documented_command() {
     let page = include_str!("../../../../docs/reference/cli.md");
-    let documented: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("### `raftmq ")).collect();
+    let (_, commands) = page.split_once("\n## Tasks").unwrap();
+    let items = commands.lines().filter(|line| line.starts_with(['|', '*']) && !line.starts_with("| task"));
+    let mut documented: Vec<_> = items.filter_map(|line| line.split('`').nth(1)).collect();
+    // These commands have no transcript, but tests of their own.
+    let untranscribed = ["status", "backup", "restore", "log", "completion"];
+    documented.retain(|usage| !untranscribed.iter().any(|name| usage.starts_with(name)));
     assert!(documented.len() > 40);
     for usage in documented {
-        let command = usage.trim_end_matches('`').split(' ').take(2).collect::<Vec<_>>().join(" ");
+        let command = usage.split(' ').take(2).collect::<Vec<_>>().join(" ");
         assert!(
             RUN_ELSEWHERE.contains(&&*command) || entries().any(|(line, _)| line.starts_with(&command)),
             "{command}"

@@ -75,9 +75,9 @@ fn every_operation_answers_as_the_description_says() {
     let overview = overviews.find(|overview| overview["warnings"].is_null()).unwrap();
     assert_eq!(column(&overview["brokers"], "name"), json!(["broker-a", "broker-b"]));
     assert!(
-        overview["findings"]
-            .to_string()
-            .contains("Consumer group mail: Its consumers have different subscriptions"),
+        overview["findings"].to_string().contains(
+            "Consumer group mail: The consumers of this consumer group have different subscriptions"
+        ),
         "{overview}"
     );
     assert_eq!(call("GET /brokers", none(), 200)["items"][1]["members"].as_array().unwrap().len(), 3);
@@ -114,7 +114,7 @@ fn every_operation_answers_as_the_description_says() {
     let question = http(shop.address, "POST /ui/actions/ChangeSetting", "", "key=retention_ms&value=1000");
     assert!(question.body.contains("up to 5 messages expire"), "{}", question.body);
     let kept_longer = call("PATCH /topics/Orders", json!({ "attributes": ["retention.ms=604800000"] }), 200);
-    assert!(kept_longer.to_string().contains("no effect beyond the broker's 3d"), "{kept_longer}");
+    assert!(kept_longer.to_string().contains("kept only for 3d"), "{kept_longer}");
     call("PATCH /topics/Orders", json!({ "attributes": ["retention.ms=-1", "reserve.time=100"] }), 200);
     assert_eq!(shop.get("/topics/Orders")["configs"][0]["retention_ms"], 72 * 3_600_000);
     assert_eq!(call("GET /settings/retention.ms?topic=Orders&value=none", none(), 200)["messages"], 0);
@@ -471,7 +471,7 @@ fn node_reaches_brokers_on_other_nodes_through_the_name_server() {
     let partial = api(address, "GET /topics?all=true", &Value::Null).json();
     rustix::process::kill_process(far_pid, rustix::process::Signal::CONT).unwrap();
     assert!(
-        partial["warnings"][0].as_str().unwrap().starts_with("The answer of far is missing"),
+        partial["warnings"][0].as_str().unwrap().starts_with("This result leaves out the broker group far"),
         "{partial}"
     );
     assert_eq!(partial["items"][0]["brokers"], json!(["near"]));

@@ -80,7 +80,7 @@ fn new_light_queue_and_its_readers_have_no_part_in_the_messages_of_a_deleted_one
     shop.folder.expect(
         &format!("message show %LMQ%a broker-a/0/1 --addr {}", shop.address),
         3,
-        "Name that topic",
+        "the name of that original topic",
     );
 }
 

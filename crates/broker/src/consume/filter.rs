@@ -110,18 +110,18 @@ pub enum TagsCodeMatch {
 pub enum FilterError {
     #[error(transparent)]
     Sql(#[from] SqlError),
-    #[error("the expression has {0} bytes, but the limit is {EXPRESSION_BYTES_MAX}")]
+    #[error("the filter expression has {0} bytes, but the limit is {EXPRESSION_BYTES_MAX}")]
     TooLong(usize),
-    #[error("the expression has {0} operations, but the limit is {SQL_EXPRESSION_OPERATIONS_MAX}")]
+    #[error("the filter expression has {0} operations, but the limit is {SQL_EXPRESSION_OPERATIONS_MAX}")]
     TooManyOperations(usize),
     #[error(
-        "the expressions of the consumer group together have more than {SQL_OPERATIONS_PER_GROUP_MAX} \
-         operations"
+        "the consumer group's filter expressions are too complex: in total, they may contain at most \
+         {SQL_OPERATIONS_PER_GROUP_MAX} operations, such as comparisons"
     )]
     TooManyOperationsOfGroup,
     #[error("unknown expression type {0}")]
     UnknownType(String),
-    #[error("the expression {0:?} names no tag")]
+    #[error("the filter expression {0:?} names no tag: give at least one tag, or * for all messages")]
     NoTag(String),
 }
 

@@ -26,7 +26,7 @@ impl LeaderTask for MarkWriter<'_> {
         while leadership.wait_until_ready().await {
             let (name, marks) = self.0.state().removals.recent.next_marks(MARKS_PER_CHANGE_MAX).await;
             if let Err(error) = self.write(&leadership, name, marks).await {
-                tracing::debug!(%error, "the marks of consumers will be written later");
+                tracing::debug!(%error, "the starting positions of consumers could not be stored, and will be stored later");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

@@ -266,7 +266,7 @@ mod tests {
             (
                 "queue.type",
                 "BatchCQ",
-                "attribute queue.type: BatchCQ is not supported by this broker, only SimpleCQ",
+                "attribute queue.type: BatchCQ is not supported by this broker, which supports only SimpleCQ",
             ),
             ("queue.type", "x", r#"attribute queue.type: value "x" is not in set: ["SimpleCQ"]"#),
             ("dedup.window.ms", "-1", r#"attribute dedup.window.ms: "-1" is not in range(0, 4294967295)"#),

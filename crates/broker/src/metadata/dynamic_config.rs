@@ -250,74 +250,82 @@ const PERMISSION: Format =
 #[rustfmt::skip]
 pub static SETTINGS: &[GroupSetting] = &[
     setting!("retention_hours", "fileReservedTime", retention.time, Time(HOUR_MS, 1..=HOURS_MAX),
-        "The shortest time that messages are kept, unless the disk is full"),
+        "Messages are kept for at least this many hours, unless the disk is full or the log exceeds \
+         `retention_bytes`"),
     setting!("retention_ms", "fileReservedTime", retention.time, Time(1, 1..=u64::MAX),
-        "The retention time in milliseconds, for short tests"),
+        "The retention time in milliseconds instead of hours. This setting is meant for short tests"),
     setting!("retention_bytes", "commitLogMaxBytes", retention.bytes, ANY_SIZE,
-        "The largest size of the log, such as 500GiB; 0 for no limit. Older segments are deleted"),
+        "The largest size of the log, such as 500GiB. If the log grows beyond this size, its oldest files \
+         (segments) are deleted. 0 means no limit"),
     setting!("local_retention_hours", "localReservedTime", retention.local_time, HOURS,
-        "With an archive: the time after which archived segments are deleted from the local disks; 0 for \
-         `retention_hours`"),
+        "With an archive: the time after which archived segments are deleted from the local disks. With \
+         0, the segments stay on the disks for `retention_hours`"),
     setting!("local_retention_bytes", "localLogMaxBytes", retention.local_bytes, ANY_SIZE,
-        "With an archive: the size of the log above which archived segments are deleted from the local \
-         disks; 0 for no limit"),
+        "With an archive: when the log is larger than this size, archived segments are deleted from the \
+         local disks. 0 means no limit"),
     setting!("delete_unarchived", "deleteUnarchivedEnable", retention.deletes_unarchived, SWITCH,
-        "Let `retention_hours`, `retention_bytes` and a full disk delete segments that are not archived \
-         yet. Otherwise, while the archive is behind, these segments are kept even if sends then have to be \
-         refused"),
+        "Delete old log files (segments) even if they are not archived yet. If this setting is off, a \
+         segment is kept until it is archived, even if the disks fill up and sends are refused"),
     setting!("delete_when", "deleteWhen", retention.hours, HoursOfDay,
         "The hours of the day (UTC) at which expired messages are deleted, such as `04` or `04;16`. If this \
          is not set, they are deleted at any time"),
     setting!("disk_max_used", "diskMaxUsedSpaceRatio", retention.disk_used, DISK_PERCENT,
-        "The disk usage from which expired messages are deleted at any hour"),
+        "If a disk is at least this full, expired messages are deleted at once, regardless of `delete_when`"),
     setting!("disk_clean_forcibly", "diskSpaceCleanForciblyRatio", retention.disk_forced, DISK_PERCENT,
-        "The disk usage from which the oldest messages are deleted, even if they have not expired"),
+        "If a disk is at least this full, the oldest messages are deleted even though they have not expired"),
     setting!("no_forced_cleaning", "cleanFileForciblyEnable", retention.is_forced, OPPOSITE_SWITCH,
-        "Refuse new messages when the disk is full, instead of deleting old ones early. RocketMQ's setting \
-         has the opposite meaning"),
+        "When the disk is full, refuse new messages instead of deleting old ones early. To get this \
+         behaviour, RocketMQ needs cleanFileForciblyEnable=false"),
     setting!("expiry_paused", "expiryPaused", retention.is_paused, SWITCH,
-        "Delete no message, open transaction or unused consumer group, even on a full disk. A restore or a \
-         forced recovery turns this setting on"),
+        "Do not delete anything automatically, even on a full disk. This applies to messages, to open \
+         transactions and to unused consumer groups. A restore or a forced recovery turns this setting on"),
     setting!("retain_unconsumed_hours", "unconsumedReservedTime", retention.unconsumed, HOURS,
-        "How much longer a message is kept if a consumer group has not consumed it. This does not apply if \
-         the log exceeds `retention_bytes` or a disk is too full"),
+        "If a consumer group has not consumed a message, keep the message for this many hours beyond the \
+         retention time. The message is deleted anyway if the log exceeds `retention_bytes` or a disk is \
+         too full"),
     setting!("auto_create_topics", "autoCreateTopicEnable", auto_create_topic, SWITCH,
-        "Let the first message create its topic"),
+        "When a producer sends a message to a topic that does not exist, create the topic automatically"),
     setting!("auto_create_groups", "autoCreateSubscriptionGroup", auto_create_group, SWITCH,
-        "Let the first consumer create its consumer group"),
+        "Create a consumer group automatically when its first consumer connects"),
     setting!("permission", "brokerPermission", permission, PERMISSION,
-        "The rights of clients in all topics. RocketMQ writes 4, 2 and 6"),
+        "Whether clients may read, write or do both, in all topics. RocketMQ uses numbers for this \
+         setting: 4 for read, 2 for write and 6 for both"),
     setting!("max_message_size", "maxMessageSize", message_bytes, ENTRY_SIZE,
         "The largest body of a message or of a whole batch, up to 8MiB"),
     setting!("busy_after_ms", "osPageCacheBusyTimeOutMills", busy_after, MS,
-        "New sends are refused as busy while an earlier one has waited this long to be stored"),
+        "If a send has been waiting this long to be stored, the broker counts as overloaded and refuses \
+         new sends"),
     setting!("backlog_read_percent", "backlogReadPercent", backlog_read_percent, Number("PERCENT", 1..=100),
-        "The share of the time in which consumers may read old messages while producers send over 4 MiB/s; \
-         100 for no limit"),
+        "Limits the consumers that are far behind, while producers send more than 4 MiB/s. The value is \
+         the percentage of the time during which these consumers may read. 100 means no limit"),
     setting!("timer_max_delay_seconds", "timerMaxDelaySec", timer_delay_max,
         Seconds(1..=TIMER_DELAY_MAX.as_secs()),
-        "The longest delay of a message with a delivery time, up to 366 days"),
+        "The longest delay that a producer can request by setting a delivery time. You can set this limit \
+         to at most 366 days"),
     setting!("transaction_timeout_ms", "transactionTimeOut", transactions.times.first,
         Number("MS", 0..=u64::MAX),
         "The time after which a producer is asked for the outcome of an open transaction, unless the \
          message sets another time"),
     setting!("transaction_check_interval_ms", "transactionCheckInterval", transactions.times.interval, MS,
-        "The time between two checks of an open transaction"),
+        "The time that the broker waits before it asks the producer again about an open transaction"),
     setting!("transaction_check_max", "transactionCheckMax", transactions.checks_max,
         Number("TIMES", 0..=u32::MAX as u64),
-        "The number of checks after which a message is moved to `TRANS_CHECK_MAX_TIME_TOPIC`"),
+        "How many times the broker asks for the outcome of an open transaction. After the last check, the \
+         transaction's message is moved to `TRANS_CHECK_MAX_TIME_TOPIC`"),
     setting!("reject_transactions", "rejectTransactionMessage", rejects_transactions, SWITCH,
         "Refuse transactional messages"),
     setting!("check_message_types", "enableTopicMessageTypeCheck", checks_message_types, SWITCH,
-        "Refuse a message if its topic's attribute `message.type` names another type"),
+        "Refuse a message whose type differs from the type in its topic's attribute `message.type`"),
     setting!("rocketmq_limits", "rocketmqLimits", has_rocketmq_limits, SWITCH,
-        "Apply RocketMQ's narrower limits to properties, delays, invisible times and pulls, so that \
-         applications stay able to run on it"),
+        "Use RocketMQ's stricter limits, so that your applications can also run on RocketMQ. The limits \
+         apply to properties, delays, pulls and invisible times (how long a popped message is hidden from \
+         other consumers)"),
     setting!("request_mode", "defaultMessageRequestMode", pops_by_default, REQUEST_MODE,
-        "Whether consumers pull or pop if they let the broker assign their queues. `raftmq group mode` \
-         overrides this for one consumer group and topic"),
+        "Whether consumers use pull or pop by default. This setting applies only to consumers that let \
+         the broker assign their queues. `raftmq group mode` overrides the setting for one consumer group \
+         and topic"),
     setting!("store_replies", "storeReplyMessageEnable", stores_replies, SWITCH,
-        "Also store the replies of request-reply messaging"),
+        "In request-reply messaging, store each reply in the log in addition to passing it to the requester"),
     setting!("trace", "traceOn", trace_on, SWITCH,
         "Let clients that have tracing enabled send traces"),
     setting!("max_topics", "maxTopicCount", tables.topics, COUNT,
@@ -325,14 +333,15 @@ pub static SETTINGS: &[GroupSetting] = &[
     setting!("max_groups", "maxSubscriptionGroupCount", tables.groups, COUNT,
         "The largest number of consumer groups"),
     setting!("max_offsets", "maxConsumerOffsetCount", tables.offsets, COUNT,
-        "The largest number of committed offsets. Each consumer group has one offset for each of its queues"),
+        "The maximum number of consumer offsets that the broker stores in total. Each consumer group has \
+         one offset for each queue that it reads"),
     setting!("max_children", "maxLmqConsumeQueueNum", tables.children, COUNT,
         "The largest number of lite topics and light queues together"),
     setting!("max_lite_subscriptions", "maxLiteSubscriptionCount", tables.lite_subscriptions, COUNT,
         "The largest number of subscriptions to lite topics, of all clients together"),
     setting!("unused_group_hours", "unusedGroupReservedTime", unused_group_retention, HOURS,
-        "The time after which an unused consumer group is deleted, unless it has a lag or would lose \
-         other state; 0 for never"),
+        "Delete a consumer group that has been unused for this many hours. A consumer group is kept if it \
+         has a lag, dead letters or changed settings. 0 turns the deletion off"),
 ];
 
 impl DynamicConfig {

@@ -11,26 +11,32 @@ pub enum MetadataError {
     BlankTopic,
     #[error("The topic[{0}] is conflict with system topic.")]
     SystemTopic(String),
-    #[error("a lite topic cannot be deleted: set lite.topic.expiration, or delete its parent topic")]
+    #[error(
+        "you cannot delete a lite topic directly: set lite.topic.expiration so that the lite topic \
+         expires, or delete its parent topic"
+    )]
     LiteTopicDeletion,
     /// A topic would have no read queues, or no write queues. `field` is RocketMQ's name of that number.
-    #[error("{field} of topic[{topic}] is {count}, must be above 0")]
+    #[error("{field} of topic[{topic}] is {count}, but must be above 0")]
     NoQueues { field: &'static str, topic: String, count: i32 },
-    #[error("perm {0} is not a permission")]
+    #[error("perm {0} is not a permission: use 4 for reading, 2 for writing, or 6 for both")]
     Permission(i32),
     /// `field` is RocketMQ's name of the consumer group's setting.
-    #[error("{field} of group[{group}] is below 0")]
+    #[error("{field} of group[{group}] is below 0: use 0 or a higher number")]
     Negative { field: &'static str, group: String },
-    #[error("retryQueueNums of group[{group}] is {queues}, at most {max}")]
+    #[error("retryQueueNums of group[{group}] is {queues}, but may be at most {max}")]
     TooManyRetryQueues { group: String, queues: u32, max: u32 },
     #[error("the priority factor is {0}: use a percentage from 0 to 100")]
     PriorityFactor(u32),
     #[error(
-        "the id of a consumer to drain must have from 1 to {0} bytes and no spaces: `raftmq group show` \
-         lists the ids"
+        "cannot drain the consumer, because its id is invalid: an id has from 1 to {0} bytes and no \
+         spaces. `raftmq group show` lists the ids"
     )]
     DrainedId(usize),
-    #[error("cannot set a request mode for {0}, because a retry topic has no request mode of its own")]
+    #[error(
+        "cannot choose between pull and pop for {0}, because it is a retry topic: choose pull or pop for \
+         the original topic instead"
+    )]
     RequestModeOfRetries(String),
     #[error("topic[{0}] not exist")]
     RequestModeWithoutTopic(String),
@@ -57,9 +63,9 @@ pub enum AttributeError {
     Unchangeable(&'static str),
     #[error("attribute {name}: {error}")]
     TopicName { name: &'static str, error: NameError },
-    #[error("attribute {0}: the value is too long, use true")]
+    #[error("the value of the attribute {0} is too long: set this attribute to `true`")]
     TooLong(&'static str),
-    #[error("attribute {name}: the value has more than {max} bytes")]
+    #[error("attribute {name}: the value has more than {max} bytes, which is the limit")]
     LongText { name: &'static str, max: usize },
     #[error("attribute {name}: value {value:?} is not in set: {supported:?}")]
     NotInSet { name: &'static str, value: String, supported: &'static [&'static str] },
@@ -68,6 +74,6 @@ pub enum AttributeError {
     #[error("attribute {name}: {value:?} is not in range({min}, {max})")]
     OutOfRange { name: &'static str, value: String, min: i64, max: i64 },
     /// RocketMQ accepts the value, but it would have no effect here.
-    #[error("attribute {name}: {value} is not supported by this broker, only {}", supported.join(", "))]
+    #[error("attribute {name}: {value} is not supported by this broker, which supports only {}", supported.join(", "))]
     Unsupported { name: &'static str, value: String, supported: &'static [&'static str] },
 }

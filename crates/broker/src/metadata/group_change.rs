@@ -153,9 +153,18 @@ mod tests {
     fn invalid_change_is_refused_with_its_field() {
         let plain = || GroupChange::new("g");
         for (change, text) in [
-            (GroupChange { broker_id: Some(-1), ..plain() }, "brokerId of group[g] is below 0"),
-            (GroupChange { retry_queues: Some(-1), ..plain() }, "retryQueueNums of group[g] is below 0"),
-            (GroupChange { retry_queues: Some(9), ..plain() }, "retryQueueNums of group[g] is 9, at most 8"),
+            (
+                GroupChange { broker_id: Some(-1), ..plain() },
+                "brokerId of group[g] is below 0: use 0 or a higher number",
+            ),
+            (
+                GroupChange { retry_queues: Some(-1), ..plain() },
+                "retryQueueNums of group[g] is below 0: use 0 or a higher number",
+            ),
+            (
+                GroupChange { retry_queues: Some(9), ..plain() },
+                "retryQueueNums of group[g] is 9, but may be at most 8",
+            ),
             (
                 GroupChange { priority_factor: Some(101), ..plain() },
                 "the priority factor is 101: use a percentage from 0 to 100",

@@ -59,8 +59,8 @@ impl LaneChecks {
                 .any(|key| after.attributes.contains_key(*key))
             {
                 true => refusal(format!(
-                    "cannot change lane settings, because {name} is not a lane. To make a lane, give its \
-                     base consumer group when you create it"
+                    "cannot change lane settings, because {name} is not a lane. To make a lane, name its \
+                     base group when you create it"
                 )),
                 false => Ok(()),
             };
@@ -80,8 +80,9 @@ impl LaneChecks {
                     && family.is_some_and(|family| family.rule_count(name) >= LANE_RULES_MAX) =>
             {
                 return refusal(format!(
-                    "cannot change the rule, because the lane {name} still has unconsumed messages under \
-                     {LANE_RULES_MAX} rules, which is the limit: let the lane and {} catch up first",
+                    "cannot change the rule, because the lane {name} still has unconsumed messages from \
+                     {LANE_RULES_MAX} earlier rules, which is the limit: let the lane and {} catch up \
+                     first",
                     lane.base
                 ));
             }
@@ -97,12 +98,13 @@ impl LaneChecks {
         let base = lane.base;
         let Some(settings) = state.groups.get(base).filter(|_| !is_system_group(base)) else {
             return refusal(format!(
-                "the base consumer group {base} does not exist: create it before its lane {name}"
+                "cannot create the lane {name}, because its base group {base} does not exist: create that \
+                 consumer group first"
             ));
         };
         if let Some(other) = settings.lane() {
             return refusal(format!(
-                "cannot create the lane, because {base} is a lane itself: use its base consumer group {}",
+                "cannot create the lane, because {base} is a lane itself: use its base group {}",
                 other.base
             ));
         }

@@ -111,14 +111,14 @@ mod tests {
             (change_of("TBW102"), "The topic[TBW102] is conflict with system topic."),
             (
                 TopicChange { read_queues: Some(0), ..change_of("t") },
-                "readQueueNums of topic[t] is 0, must be above 0",
+                "readQueueNums of topic[t] is 0, but must be above 0",
             ),
             (
                 TopicChange { write_queues: Some(-1), ..change_of("t") },
-                "writeQueueNums of topic[t] is -1, must be above 0",
+                "writeQueueNums of topic[t] is -1, but must be above 0",
             ),
-            (with_bits(16), "perm 16 is not a permission"),
-            (with_bits(-1), "perm -1 is not a permission"),
+            (with_bits(16), "perm 16 is not a permission: use 4 for reading, 2 for writing, or 6 for both"),
+            (with_bits(-1), "perm -1 is not a permission: use 4 for reading, 2 for writing, or 6 for both"),
         ] {
             assert_eq!(change.apply(None).unwrap_err().to_string(), text);
         }

@@ -34,7 +34,7 @@ const READ_AHEAD_BYTES: u64 = 1 << 20;
 /// The reason why a scan cannot take its next message now.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Obstacle {
-    #[error("the message has to be read from the disk")]
+    #[error("the message has not been loaded from the disk yet: try again")]
     OnDisk,
     #[error("{}", ReadError::Loading)]
     InArchive,
@@ -42,7 +42,7 @@ pub(crate) enum Obstacle {
     #[error(transparent)]
     Unreadable(#[from] StoreError),
     /// The message is from this topic, which the reader must not consume.
-    #[error("the reader is not allowed to consume the topic {0}")]
+    #[error("the user is not allowed to consume the topic {0}")]
     Denied(String),
 }
 

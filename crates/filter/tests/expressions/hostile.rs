@@ -99,7 +99,7 @@ fn errors_name_reason_and_position() {
         ("a > ", "expected an operand, found the end at byte 4 of the expression"),
         (
             "a = 1 AND b > 'x'",
-            "an operand cannot be compared with <, <=, > or >= at byte 14 of the expression",
+            "only numbers can be compared with <, <=, > or >= at byte 14 of the expression",
         ),
         ("a IN (1)", "expected a string in quotes, found \"1)\" at byte 6 of the expression"),
         ("a = 1 OR b = NULL", "cannot compare with NULL (use IS NULL instead) at byte 13 of the expression"),

@@ -44,8 +44,8 @@ pub enum UserChangeError {
     #[error("this broker has no key to encrypt secrets with: set acl_key_file on all members")]
     NoKey,
     #[error(
-        "this broker group cannot change users yet. It is waiting for the users of its cluster, because \
-         {0}: start the nodes and name servers that are down"
+        "this broker group cannot change users yet, because it must first copy the users of its cluster. \
+         It has not been able to copy them, because {0}: start the nodes and name servers that are down"
     )]
     UsersUnknown(String),
     #[error(
@@ -54,8 +54,9 @@ pub enum UserChangeError {
     )]
     NoSource(String),
     #[error(
-        "{from} has no enabled super user, so the copy would leave {to} without a super user: copy from \
-         another broker group, or first run `raftmq user add NAME --role own --broker {from}`"
+        "cannot copy the users: {from} has no enabled super user (a user with the role `own`), so {to} \
+         would have no super user afterwards. Copy from another broker group, or first run `raftmq user \
+         add NAME --role own --broker {from}`"
     )]
     LastSuperUser { from: String, to: String },
     #[error(transparent)]

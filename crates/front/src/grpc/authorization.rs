@@ -42,7 +42,7 @@ impl Caller {
             }
             Err(_) if directory.version() == 0 => Err(Failure::new(
                 Code::InternalServerError,
-                "this broker cannot check logins, because it has no users yet",
+                "this broker cannot check logins, because it has no users yet, or no leader has confirmed its users",
             )),
             Err(denial) => Err(caller.deny(call, &denial)),
         }

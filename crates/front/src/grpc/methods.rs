@@ -110,8 +110,8 @@ mod tests {
             let right = match protected {
                 Protected::Nothing => "a login".to_owned(),
                 Protected::Topic => format!("{actions} on the topic"),
-                Protected::Group => format!("{actions} on the group"),
-                Protected::GroupAndTopic => format!("{actions} on the group and the topic"),
+                Protected::Group => format!("{actions} on the consumer group"),
+                Protected::GroupAndTopic => format!("{actions} on the consumer group and the topic"),
             };
             let member = if served_by == ServedBy::Any { "any" } else { "leader" };
             let row = format!("| `{}` | {member} | {right} |", method.name());

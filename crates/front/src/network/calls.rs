@@ -43,7 +43,10 @@ pub(crate) enum CallError {
     TooMany(usize),
     #[error("[BUSY]too many bytes are waiting to be sent")]
     Congested,
-    #[error("the client has no Telemetry stream at the moment")]
+    #[error(
+        "the broker cannot reach the gRPC client, because the client has no open Telemetry stream at the \
+         moment"
+    )]
     NoTelemetry,
     #[error(transparent)]
     Encode(#[from] EncodeError),

@@ -129,8 +129,8 @@ impl Shares {
 /// A holder has no share of a budget left.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this user or address has used up its share of {budget}: it holds {held}, and {used} of {limit} are \
-     in use in total: try again later"
+    "this user or address has used up its share of {budget}, so try again later. With this request, it \
+     would hold {held}, and all clients together would use {used} of {limit}"
 )]
 pub(crate) struct ShareExceeded {
     budget: &'static str,

@@ -75,7 +75,7 @@ impl Authorization<'_> {
         ) {
             Err(_) if directory.version() == 0 => {
                 return Err(Refusal::unavailable(
-                    "this broker cannot check logins, because it has no users yet",
+                    "this broker cannot check logins, because it has no users yet, or no leader has confirmed its users",
                 )
                 .into());
             }

@@ -611,11 +611,12 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     // Requests for features that this broker does not have.
     RequestSpec::unsupported(
         GET_BROKER_HA_STATUS,
-        "Raft replicates the broker group's log: the admin API's /cluster shows the progress of each member",
+        "RaftMQ replicates with Raft instead of masters and slaves: `raftmq status` shows the progress of \
+         each member",
     ),
     RequestSpec::unsupported(
         RESET_MASTER_FLUSH_OFFSET,
-        "followers learn from Raft which messages are durable: there is no offset to reset",
+        "RaftMQ has no such offset to reset, because followers learn from Raft which messages are durable",
     ),
     RequestSpec::unsupported(
         GET_BROKER_EPOCH_CACHE,
@@ -623,11 +624,13 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     ),
     RequestSpec::unsupported(
         ADD_BROKER,
-        "a process serves only the broker groups that it is started with: see --group",
+        "RaftMQ has no broker container: use `raftmq cluster add-broker` and `raftmq cluster \
+         retire-broker` instead",
     ),
     RequestSpec::unsupported(
         REMOVE_BROKER,
-        "a process serves only the broker groups that it is started with: see --group",
+        "RaftMQ has no broker container: use `raftmq cluster add-broker` and `raftmq cluster \
+         retire-broker` instead",
     ),
     RequestSpec::unsupported(CHECK_ROCKSDB_CQ_WRITE_PROGRESS, "this broker does not use RocksDB"),
     RequestSpec::unsupported(EXPORT_ROCKSDB_CONFIG_TO_JSON, "this broker does not use RocksDB"),
@@ -636,8 +639,14 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::unsupported(REMOVE_COLD_DATA_FLOW_CTR_CONFIG, NO_COLD_READ_LIMIT),
     RequestSpec::unsupported(GET_COLD_DATA_FLOW_CTR_INFO, NO_COLD_READ_LIMIT),
     RequestSpec::unsupported(SET_COMMITLOG_READ_MODE, "the operating system controls read-ahead of the log"),
-    RequestSpec::unsupported(POP_ROLLBACK, "there is only one store for popped messages"),
-    RequestSpec::unsupported(ACK_LITE_MESSAGE, "requests 200051 and 200053 take the field liteTopic instead"),
+    RequestSpec::unsupported(
+        POP_ROLLBACK,
+        "this broker has only one store for popped messages, so there is nothing to roll back",
+    ),
+    RequestSpec::unsupported(
+        ACK_LITE_MESSAGE,
+        "to acknowledge a message of a lite topic, send request 200051 or 200053 with the field liteTopic",
+    ),
 ];
 
 const REPLY_HANDLER: Handler = Handler::Background(|context, channel, command| {
@@ -650,72 +659,87 @@ const NO_COLD_READ_LIMIT: &str = "reads of old messages cannot be limited for a 
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use super::*;
 
     const DOCUMENT_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/requests.md");
 
+    const INTRODUCTION: &str = "# Requests
+
+This page lists the requests of RocketMQ's remoting protocol that a broker supports, each with its request code in brackets.
+The broker refuses every other request with response code 3. A client may send a request to any member, because a
+member forwards a request that it cannot serve itself.
+
+If [access control](access-control.md) is on, a request needs the permission in the first column. At a name server,
+a route needs Pub, Sub or Get on its topic, and a list of topics needs List on all topics. Reading the settings of a
+name server needs Get on the cluster, and changing them needs Update on the cluster.
+";
+
     fn describe(resource: ProtectedResource) -> &'static str {
         match resource {
             Topic | SentTopic | ParentTopic => "the topic",
-            GroupAndParent => "the group and its parent topic",
-            Group => "the group",
-            GroupAndTopic | GroupAndPoppedTopic => "the group and the topic",
+            GroupAndParent => "the consumer group and its parent topic",
+            Group => "the consumer group",
+            GroupAndTopic | GroupAndPoppedTopic => "the consumer group and the topic",
             MessageTopic => "the message's topic",
-            GroupAndMessageTopic => "the group and the message's topic",
-            NamedInBody => "each topic and group",
+            GroupAndMessageTopic => "the consumer group and the message's topic",
+            NamedInBody => "each topic and consumer group",
             AllTopics => "all topics",
-            AllGroups => "all groups",
+            AllGroups => "all consumer groups",
             Cluster | Users | Nothing => "the cluster",
         }
     }
 
+    fn describe_permission(spec: &RequestSpec) -> String {
+        let (resource, actions) = spec.permission;
+        let actions: Vec<_> = actions.iter().map(|action| format!("{action:?}")).collect();
+        match resource {
+            Nothing => "any user".to_owned(),
+            Users => "super user".to_owned(),
+            resource => format!("{} on {}", actions.join(" or "), describe(resource)),
+        }
+    }
+
+    /// Returns a table with one row for all requests that have the same first cells.
+    fn render_table(columns: &[&str], cells_of: impl Fn(&RequestSpec) -> Option<String>) -> String {
+        let mut rows = BTreeMap::<String, Vec<String>>::new();
+        for spec in REQUESTS {
+            if let Some(cells) = cells_of(spec) {
+                rows.entry(cells).or_default().push(format!("{} ({})", spec.name(), spec.code));
+            }
+        }
+        let rows: Vec<_> =
+            rows.iter().map(|(cells, names)| format!("| {cells} | {} |\n", names.join(", "))).collect();
+        format!(
+            "| {} | requests |\n|---|{}\n{}",
+            columns.join(" | "),
+            "---|".repeat(columns.len()),
+            rows.concat()
+        )
+    }
+
     /// Generates the contents of `docs/reference/requests.md` from `REQUESTS`.
     fn render_document() -> String {
-        let mut out = String::from(
-            "# Requests\n\n\
-             The requests of RocketMQ's remoting protocol that this broker knows, generated from the \
-             table in `crates/front/src/remoting/requests.rs`. Every other code is refused with code 3 and \
-             its name. *Served by*: the group's leader, the member from which a consumer group reads, or any \
-             member from its own state. Clients may send a request to any member: one that cannot serve \
-             it forwards it to the leader. *Permission*: the one that \
-             [access control](../operate/security.md) \
-             requires; a consumer group's retry topic requires it on the group instead, and Sub for Pub. \
-             *Answer*: at once; in turn, before the connection's next request is handled; later, while \
-             the connection handles further requests.\n\n\
-             | code | name | served by | permission | answer | largest body, bytes |\n\
-             |---|---|---|---|---|---|\n",
-        );
-        for spec in REQUESTS {
+        let supported = render_table(&["permission", "served by"], |spec| {
             let served_by = match spec.served_by {
-                Leader => "leader",
-                Reader => "reader",
-                Any => "any",
+                Leader => "the leader",
+                Reader => "the member from which the consumer group reads",
+                Any => "any member",
             };
-            let answer = match spec.handler {
-                Handler::Send | Handler::SendBack => "when a majority has stored it",
-                Handler::Pull => "when there are messages, or after the polling time",
-                Handler::Immediate(_) => "at once",
-                Handler::Ordered(_) => "in turn",
-                Handler::Background(_) => "later",
-                Handler::Unsupported(why) => why,
-            };
-            let (resource, actions) = spec.permission;
-            let actions: Vec<_> = actions.iter().map(|action| format!("{action:?}")).collect();
-            let permission = match resource {
-                Nothing => "any user".to_owned(),
-                Users => "super user".to_owned(),
-                resource => format!("{} on {}", actions.join(" or "), describe(resource)),
-            };
-            let body = spec.body_max.map(|bytes| bytes.to_string()).unwrap_or_default();
-            out += &format!(
-                "| {} | {} | {served_by} | {permission} | {answer} | {body} |\n",
-                spec.code,
-                spec.name()
-            );
-        }
-        out
+            let is_supported = !matches!(spec.handler, Handler::Unsupported(_));
+            is_supported.then(|| format!("{} | {served_by}", describe_permission(spec)))
+        });
+        let limited =
+            render_table(&["largest body"], |spec| spec.body_max.map(|bytes| format!("{} KiB", bytes >> 10)));
+        let refused = render_table(&["reason"], |spec| match spec.handler {
+            Handler::Unsupported(why) => Some(why.to_owned()),
+            _ => None,
+        });
+        format!(
+            "{INTRODUCTION}\n{supported}\n## Limits for request bodies\n\n{limited}\n\
+             ## Requests that are refused with a reason\n\n{refused}"
+        )
     }
 
     #[test]

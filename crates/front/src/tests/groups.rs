@@ -297,7 +297,7 @@ async fn an_expression_is_checked_before_it_is_used() {
         ("SQL92", "a >", "expected"),
         ("SQL92", "", "expected"),
         ("SQL92", &long, "1048576 bytes"),
-        ("SQL92", &deep, "inside each other"),
+        ("SQL92", &deep, "nested too deeply"),
     ] {
         let answer = client.call(check(expression_type, expression)).await;
         let remark = answer.remark.unwrap();

@@ -145,7 +145,7 @@ fn incremental_registration_carries_only_changed_topics() {
     assert_eq!(known(&handler), ["U", "V"]);
     let again = register_changes(&handler, body);
     assert!(
-        again.code == 1 && again.remark.unwrap().contains("register everything"),
+        again.code == 1 && again.remark.unwrap().contains("register all its topics"),
         "these changes are registered already"
     );
     let java = r#"{"topicConfigSerializeWrapper":{"dataVersion":{"counter":6,"stateVersion":1,"timestamp":5},

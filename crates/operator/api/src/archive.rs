@@ -13,7 +13,7 @@ pub struct ListArchives {
     pub broker: Option<String>,
 }
 
-/// After a restore or a recovery, allow the new broker group to delete expired objects that the old broker group wrote to the archive
+/// Allow a restored or recovered broker group to delete expired files from the archive, even if the old broker group wrote these files
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOverArchive {

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use crate::clients::Client;
 use crate::cluster::Finding;
 
-/// List the consumer groups by name, with their lag
+/// List the consumer groups and their lag, sorted by name
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ListGroups {
@@ -50,7 +50,7 @@ pub struct CreateGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
-    /// The percentage of pop requests that read a topic's highest priority first. Default: 100
+    /// The percentage of pop requests that read the messages with the highest priority first. Default: 100
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
@@ -94,7 +94,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "true|false")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orderly: Option<bool>,
-    /// The percentage of pop requests that read a topic's highest priority first
+    /// The percentage of pop requests that read the messages with the highest priority first
     #[arg(long, value_name = "PERCENT")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority_factor: Option<u32>,
@@ -114,7 +114,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "CLIENT_ID")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drain: Vec<String>,
-    /// Let a drained consumer get messages again
+    /// Let a consumer get messages again after you stopped deliveries to it (drained it)
     #[arg(long, value_name = "CLIENT_ID")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub undrain: Vec<String>,
@@ -122,7 +122,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "RULE")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_rule: Option<String>,
-    /// End the lane when it has had no consumers for this time, such as 10m. 0 means never
+    /// End the lane after it has had no consumers for this duration, such as 10m. With 0, the lane never ends automatically
     #[arg(long, value_name = "DURATION")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_idle_time: Option<String>,
@@ -151,7 +151,8 @@ pub struct DeleteGroup {
 pub struct ResetOffsets {
     pub group: String,
     pub topic: String,
-    /// The new position: `first`, `last`, a time such as 2026-03-01T14:30, an age such as 15m, or an offset in the queue that `queue` names
+    /// The new position: `first`, `last`, a time such as 2026-03-01T14:30, an age such as 15m, or an offset. To give an
+    /// offset, you must also choose a queue
     #[arg(long, value_name = "POSITION")]
     pub to: String,
     /// Only this broker group
@@ -201,7 +202,9 @@ pub struct DiscardDeferred {
     pub topic: Option<String>,
 }
 
-/// Forget the stopped consumers of a broadcasting consumer group. A change that removes queues then no longer waits for these consumers. A forgotten consumer that starts again counts as a new consumer
+/// Forget the stopped consumers of a broadcasting consumer group (one in which every consumer gets every message). If you
+/// remove queues later, the cluster does not wait for the forgotten consumers to finish reading those queues. A forgotten
+/// consumer that starts again counts as a new consumer
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct ForgetStopped {

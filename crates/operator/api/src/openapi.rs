@@ -54,7 +54,7 @@ fn describe(spec: &Spec, named: &mut NamedSchemas) -> Value {
     let reference = |name| json!({ "$ref": format!("#/components/schemas/{name}") });
     let mut operation = json!({
         "operationId": spec.name,
-        "summary": input["description"],
+        "summary": input["description"].as_str().map(|text| text.replace('\n', " ")),
         "description": format!("With access control, the caller needs {}.", spec.permission.describe()),
         "parameters": in_url.into_iter().map(parameter).collect::<Vec<_>>(),
         "responses": {

@@ -66,8 +66,9 @@ impl<T> Page<T> {
 pub fn page_size(limit: Option<u32>) -> Result<usize, Problem> {
     match limit.unwrap_or(PAGE_ITEMS_DEFAULT) {
         limit @ 1..=PAGE_ITEMS_MAX => Ok(limit as usize),
-        limit => Err(ProblemKind::Invalid
-            .with(format!("limit is {limit}, which is out of range: choose 1 to {PAGE_ITEMS_MAX}"))),
+        limit => Err(ProblemKind::Invalid.with(format!(
+            "the parameter `limit` is {limit}, which is out of range: choose 1 to {PAGE_ITEMS_MAX}"
+        ))),
     }
 }
 

@@ -42,7 +42,8 @@ pub struct ListDelayed {
     pub sort: Option<String>,
 }
 
-/// Cancel one delayed message, or all of a topic's delayed messages that were sent with a delivery time
+/// Cancel one delayed message, or all delayed messages of a topic. Cancelling all affects only messages that were sent with
+/// a delivery time, not with a delay level
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]
 pub struct CancelDelayed {

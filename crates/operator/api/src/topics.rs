@@ -116,16 +116,16 @@ impl TopicAttributes {
 #[serde(deny_unknown_fields)]
 pub struct ChangeTopic {
     pub topic: String,
-    /// The number of queues on each broker group from which consumers read
+    /// The number of queues that consumers can read from. The number applies to each broker group
     #[arg(long)]
     pub read_queues: Option<u32>,
-    /// The number of queues on each broker group to which producers send
+    /// The number of queues that producers can send to. The number applies to each broker group
     #[arg(long)]
     pub write_queues: Option<u32>,
     /// The permission decides if clients may read the topic, write to it, or do both
     #[arg(long)]
     pub permission: Option<TopicPermission>,
-    /// If this is true, the topic is marked as ordered
+    /// If this is true, the topic gets RocketMQ's flag for ordered topics. The flag does not make consumers read in order
     #[arg(long, value_name = "true|false")]
     pub ordered: Option<bool>,
     /// An attribute as NAME=VALUE. NAME= removes the attribute

@@ -224,12 +224,12 @@ mod tests {
         let only_leader = texts(|report| report.archive = report.archive.take().filter(|_| report.node == 1));
         for (found, count, last) in [
             (texts(|report| report.archive_settings.capped_topics = 2), 1, "2 of its topics"),
-            (only_limits, 1, "has no effect"),
+            (only_limits, 1, "have no effect"),
             (only_leader, 1, "Node 2 runs without"),
             (texts(|report| archive(report).location = None), 2, "Node 2 runs without"),
             (texts(|report| archive(report).problems.push("away".into())), 2, "use the archive: away"),
             (texts(|report| archive(report).cache.damages.push("key".into())), 1, "damaged: key"),
-            (texts(|report| archive(report).predecessors.push("g".into())), 1, "restore or recovery"),
+            (texts(|report| archive(report).predecessors.push("g".into())), 1, "restored or recovered"),
             (texts(|report| report.archive_settings.deletes_unarchived = true), 1, "may be deleted"),
         ] {
             assert!(found.len() == count && found[count - 1].contains(last), "{found:?}");

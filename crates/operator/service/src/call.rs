@@ -234,8 +234,8 @@ impl Answer {
             _ if needs_leader => ProblemKind::Unavailable.with(tr!("answer-there-is-no-leader-start")),
             response::REQUEST_CODE_NOT_SUPPORTED | response::INVALID_PARAMETER => {
                 ProblemKind::Refused.with(format!(
-                    "the broker at {address} does not support this request, because it is RocketMQ or an \
-                     earlier release: upgrade it, or use mqadmin"
+                    "the broker at {address} does not support this request, because that broker runs \
+                     RocketMQ or an earlier release of RaftMQ: upgrade the broker, or use mqadmin"
                 ))
             }
             response::NO_PERMISSION => ProblemKind::Refused

@@ -523,9 +523,10 @@ impl Execution<'_> {
     /// Resends on one broker after the other, so that one position says where to go on.
     async fn resend(&self, resend: &ResendDeadLetters, caller: &Caller) -> Result<Resent, Problem> {
         if resend.all != resend.positions.is_empty() || resend.positions.len() > PAGE_ITEMS_MAX as usize {
-            return Err(
-                ProblemKind::Invalid.with(format!("choose 1 to {PAGE_ITEMS_MAX} dead letters, or all"))
-            );
+            return Err(ProblemKind::Invalid.with(format!(
+                "cannot tell which dead letters to resend: choose 1 to {PAGE_ITEMS_MAX} dead letters \
+                     by their positions, or choose all of them with `all`"
+            )));
         }
         if resend.containing.is_some() && !resend.all {
             return Err(ProblemKind::Invalid
@@ -556,8 +557,11 @@ impl Execution<'_> {
                 Err(problem) if resend.all && problem.kind == ProblemKind::NotFound => missing.push(problem),
                 Err(problem) if total.resent == 0 => return Err(problem),
                 Err(problem) => {
-                    return Err(ProblemKind::OutcomeUnknown
-                        .with(format!("{problem}; other brokers have resent {}", total.resent)));
+                    return Err(ProblemKind::OutcomeUnknown.with(format!(
+                        "{problem}. Despite this error, the other broker groups have resent {} of the \
+                             dead letters",
+                        total.resent
+                    )));
                 }
             }
             if total.after.is_some() {

@@ -129,13 +129,13 @@ mod tests {
         let [of_a, of_b] = brokers.map(|broker| finding(&broker.members[0], None, &brokers).unwrap());
         let [a, b, others] = [20, 30, 150].map(|mib| format_bytes(mib * MIB));
         let expected = format!(
-            "The disk of node 3 is full. The broker group b takes {b}. The broker group a takes {a}. Other files \
-             take {others}."
+            "The disk of node 3 is full. The broker group b uses {b} of the disk. The broker group a uses \
+             {a} of the disk. Other files use {others}."
         );
         assert_eq!([&of_a.text, &of_b.text], [&expected; 2]);
         assert_eq!(of_a.severity, Critical);
-        assert!(of_a.remedy.starts_with("Delete or move the other files"), "{}", of_a.remedy);
-        assert!(of_a.remedy.contains("Messages are not deleted early"), "{}", of_a.remedy);
+        assert!(of_a.remedy.starts_with("Delete or move the files on that disk"), "{}", of_a.remedy);
+        assert!(of_a.remedy.contains("does not delete messages early"), "{}", of_a.remedy);
     }
 
     #[test]
@@ -143,7 +143,8 @@ mod tests {
         let brokers = ["a", "b", "c", "d", "e"].map(|name| broker(name, 38, 3));
         let found = finding(&brokers[0].members[0], None, &brokers.each_ref()).unwrap();
         let [further, others] = [78, 2].map(|mib| format_bytes(mib * MIB));
-        let expected = format!("Further broker groups take {further}. Other files take {others}.");
+        let expected =
+            format!("The other broker groups on this node use {further}. Other files use {others}.");
         assert!(found.text.ends_with(&expected), "{}", found.text);
     }
 
@@ -159,7 +160,11 @@ mod tests {
     fn disk_that_is_full_before_early_deletion_is_too_small_for_its_segments() {
         let brokers = [&broker("a", 84, 30), &broker("b", 84, 30)];
         let found = finding(&brokers[0].members[0], None, &brokers).unwrap();
-        assert!(found.remedy.starts_with("The segments or the reserve are too large"), "{}", found.remedy);
+        assert!(
+            found.remedy.contains("too small for the settings `segment_size` and `disk_reserve`"),
+            "{}",
+            found.remedy
+        );
     }
 
     #[test]

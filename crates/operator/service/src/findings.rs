@@ -309,13 +309,15 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
     let mut found = Vec::new();
     let name = shell_word(&group.name);
     let behind = format_duration(group.lag_ms);
-    let backlog =
-        if group.lag > 0 { tr!("finding-it-is-behind-because-it", behind) } else { tr!("finding-it") };
+    let with_backlog = |cause: String| match group.lag {
+        0 => cause,
+        _ => tr!("finding-cause-and-backlog", cause, behind),
+    };
     if !group.is_enabled {
         found.push(
             Finding::new(
                 Warning,
-                tr!("finding-is-disabled-and-gets-no", backlog),
+                with_backlog(tr!("finding-is-disabled-and-gets-no")),
                 tr!("finding-enable-it-with-raftmq-group", name),
             )
             .with_next_step(NextStep::EnableGroup),
@@ -330,7 +332,7 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
     } else if group.is_paused {
         let remedy = tr!("finding-let-it-go-on-with", name);
         found.push(
-            Finding::new(Warning, tr!("finding-is-paused-and-gets-no", backlog), remedy)
+            Finding::new(Warning, with_backlog(tr!("finding-is-paused-and-gets-no")), remedy)
                 .with_next_step(NextStep::ResumeGroup),
         );
     } else if group.consumers == 0 && group.lag > 0 {
@@ -338,25 +340,18 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             Some(_) => tr!("finding-start-its-consumers-or-end"),
             None => tr!("finding-start-its-consumers-if-consumer"),
         };
-        found.push(Finding::new(Warning, tr!("finding-has-no-connected-consumer", backlog), remedy));
+        found.push(Finding::new(Warning, with_backlog(tr!("finding-has-no-connected-consumer")), remedy));
     }
     found.extend(of_subscriptions(group, now_ms));
     if has_new_dead_letter(group, now_ms) {
         let remedy = tr!("finding-look-at-them-with-raftmq-dlq", name);
         let resent = group.resent_dead_letters.unwrap_or(0);
-        let besides = (resent > 0).then(|| tr!("finding-besides-resent", count = format_number(resent)));
-        found.push(
-            Finding::new(
-                Warning,
-                tr!(
-                    "finding-messages-have-failed-too-often",
-                    dead_letters = counted(group.dead_letters.saturating_sub(resent), "dead letter"),
-                    besides = besides.unwrap_or_default()
-                ),
-                remedy,
-            )
-            .with_next_step(NextStep::ListDeadLetters),
-        );
+        let dead_letters = counted(group.dead_letters.saturating_sub(resent), "dead letter");
+        let text = match resent {
+            0 => tr!("finding-messages-have-failed-too-often", dead_letters),
+            _ => tr!("finding-dead-letters-besides-resent", dead_letters, count = format_number(resent)),
+        };
+        found.push(Finding::new(Warning, text, remedy).with_next_step(NextStep::ListDeadLetters));
     }
     found
 }
@@ -645,9 +640,9 @@ mod tests {
         assert_eq!(cause(&[0, 0], |_| {}), "");
         assert_eq!(
             cause(&[5, 5], |group| group.summary.consumers = 0),
-            "The consumer group is 5m behind, because it has no connected consumer."
+            "The consumer group has no connected consumer. The consumer group is 5m behind."
         );
-        assert!(cause(&[5, 5], |group| group.summary.is_enabled = false).contains("because it is disabled"));
+        assert!(cause(&[5, 5], |group| group.summary.is_enabled = false).contains("group is disabled"));
         assert!(
             cause(&[5, 0], |group| group.summary.has_conflicts = true).contains("different subscriptions")
         );
@@ -657,14 +652,18 @@ mod tests {
         );
         assert!(cause(&[0, 5, 0], |_| {}).ends_with("1 of 3 queues. The queue a/1 of T waits at offset 95."));
         assert!(
-            cause(&[0, 5], |group| group.queues[1].consumer = Some("c".into())).contains("which c consumes")
+            cause(&[0, 5], |group| group.queues[1].consumer = Some("c".into()))
+                .contains("assigned to the consumer c")
         );
         let partly_resent = cause(&[0], |group| {
             group.summary.dead_letters = 5;
             group.summary.resent_dead_letters = Some(3);
             group.summary.last_dead_letter_ms = Some(0);
         });
-        assert!(partly_resent.ends_with("2 dead letters besides 3 resent."), "{partly_resent}");
+        assert!(
+            partly_resent.contains("2 dead letters. This number does not include the 3 that"),
+            "{partly_resent}"
+        );
         assert!(cause(&[5, 5], |_| {}).contains("too slow"));
         assert!(cause(&[5], |_| {}).ends_with("The queue a/0 of T waits at offset 95."));
         let shrinks = |group: &mut Group| group.history.push(LagSample { time_ms: 0, lag: 6 });
@@ -673,7 +672,7 @@ mod tests {
             cause(&[5, 5], |group| group.history.push(LagSample { time_ms: 0, lag: 11 }))
                 .contains("catching up")
         );
-        assert!(cause(&[0], |group| group.summary.consumers = 2).contains("consumers are idle"));
+        assert!(cause(&[0], |group| group.summary.consumers = 2).contains("are idle"));
     }
 
     #[test]
@@ -706,7 +705,7 @@ mod tests {
         let broker = Broker { name: "a".to_owned(), members, ..Broker::default() };
         let found = of_unreported_members(&broker, &["host:3".to_owned()]);
         let texts: Vec<_> = found.iter().map(|finding| &finding.text).collect();
-        assert_eq!(texts, ["a: Node 4 does not report to this node."]);
+        assert_eq!(texts, ["a: Node 4 does not report its state to the node that you are connected to."]);
     }
 
     #[test]

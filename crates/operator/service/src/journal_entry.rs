@@ -41,7 +41,10 @@ pub(crate) enum ChangedUsers {
 impl RecordedChange {
     pub(crate) fn of(entry: &JournalEntry) -> Result<Self, Problem> {
         serde_json::from_str(&entry.text).map_err(|error| {
-            ProblemKind::Failed.with(format!("this release cannot read the journal: {error}"))
+            ProblemKind::Failed.with(format!(
+                "this release of RaftMQ cannot read the journal (the list of changes for the whole \
+                 cluster): {error}"
+            ))
         })
     }
 }

@@ -156,7 +156,7 @@ impl Reports {
         let node = &fan_out.brokers.members.node;
         if node.access.is_none() {
             return Err(ProblemKind::Refused
-                .with("there is no audit log, as access control is off: see docs/operate/security.md"));
+                .with("there is no audit log, because access control is off: see docs/operate/security.md"));
         }
         let own =
             node.members().iter().find_map(|member| fan_out.brokers.members.running(member.broker_name()));

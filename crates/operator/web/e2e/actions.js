@@ -17,7 +17,7 @@ export async function checkActions(tab, cluster) {
   await tab.confirm("1 write queue", "retention.ms=3600000");
   await tab.visit(`/ui/topics/${name}/messages`, "Send a message");
   await tab.submit("Send a message", { body: `${HOSTILE}\nline 2`, tag: "t", properties: "a=1" });
-  await tab.confirm("Send a message to the topic", "is stored for the queue");
+  await tab.confirm("Send a message to the topic", "is stored. Its queue is");
   await waitUntil("the message", async () => (await cluster.api("GET", `/topics/${name}/messages`)).items[0].body === `${HOSTILE}\nline 2`);
   await page.reload();
   const [download] = await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: "Download CSV" }).click()]);

@@ -105,7 +105,7 @@ async function checkTailAndResend(tab, cluster, topic) {
   }
   assert.deepEqual(await tab.page.locator("tbody summary").allInnerTexts(), ["second arrival", "first arrival"]);
   await tab.press(/^Resend/);
-  await tab.confirm("Send a copy of the message", "is stored for the queue");
+  await tab.confirm("Send a copy of the message", "is stored. Its queue is");
   await waitUntil("the copy", async () => (await cluster.api("GET", `/topics/${topic}`)).messages === 3);
   await cluster.api("DELETE", `/topics/${topic}`);
 }

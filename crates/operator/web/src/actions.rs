@@ -66,7 +66,8 @@ async fn confirm_or_execute(
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("\r\n", "\n"));
     let action = spec.request(Map::new(), &fields)?.with_absolute_times(now_ms, |utc_ms| utc_ms);
     let effect = action.effect().ok_or_else(|| {
-        ProblemKind::Invalid.with("this operation is a query, so it cannot be submitted as an action")
+        ProblemKind::Invalid
+            .with("this operation only reads data, so you cannot submit it through a form for changes")
     })?;
     if is_confirmed {
         return execute(visit, action).await;
@@ -93,7 +94,8 @@ async fn confirm_or_execute(
         | Request::Rebalance(_)
         | Request::DecommissionNode(_) => {
             let preview = action.plan_preview().ok_or_else(|| {
-                ProblemKind::Failed.with("cannot show a preview, because this action has no plan")
+                ProblemKind::Failed
+                    .with("cannot show a preview, because the effects of this action could not be calculated")
             })?;
             let plan: LayoutPlan = split_answer(&visit.execute(preview).await?)?.0;
             html! {

@@ -95,8 +95,10 @@ pub(crate) fn refuse_other_sites(head: &Parts) -> Result<(), Problem> {
         (None, None) => true,
     };
     is_own.then_some(()).ok_or_else(|| {
-        ProblemKind::Forbidden
-            .with("the request is refused, because pages of other sites may not change anything")
+        ProblemKind::Forbidden.with(
+            "the request is refused, because it comes from a page of another website, and other \
+                 websites may not change anything",
+        )
     })
 }
 

@@ -37,7 +37,7 @@ pub struct ReceivedMessage<'a> {
 
 /// The error for a batch that cannot be decoded. It identifies the first invalid message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("batch message {index} at byte {at}: {problem}")]
+#[error("message {index} of the batch begins at byte {at}, and is invalid: {problem}")]
 pub struct BatchError {
     /// Index of the invalid message, starting at 0.
     pub index: usize,

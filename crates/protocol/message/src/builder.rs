@@ -14,11 +14,11 @@ use crate::record::{
 /// Reasons for which a record cannot be encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
-    #[error("topic of {len} bytes is longer than {}", i16::MAX)]
+    #[error("the topic's name has {len} bytes, but the limit is {}", i16::MAX)]
     TopicTooLong { len: usize },
-    #[error("properties of {len} bytes are longer than {PROPERTIES_LEN_MAX}")]
+    #[error("the message's properties have {len} bytes, but the limit is {PROPERTIES_LEN_MAX}")]
     PropertiesTooLong { len: usize },
-    #[error("record of {len} bytes is longer than {}", i32::MAX)]
+    #[error("the stored message would have {len} bytes, but the limit is {}", i32::MAX)]
     RecordTooLong { len: usize },
 }
 

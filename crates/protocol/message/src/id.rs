@@ -69,11 +69,11 @@ impl fmt::Debug for HexId {
 pub enum IdError {
     #[error("the message id has {len} characters, but must have {ID_LEN_V4} or {ID_LEN_V6}")]
     Length { len: usize },
-    #[error("message id has a character that is not a hexadecimal digit at position {at}")]
+    #[error("the message id has a character that is not a hexadecimal digit at position {at}")]
     Digit { at: usize },
-    #[error("message id contains the invalid port {port}")]
+    #[error("the message id contains the invalid port {port}")]
     Port { port: u32 },
-    #[error("message id contains the negative offset {offset}")]
+    #[error("the message id contains the negative offset {offset}")]
     Offset { offset: i64 },
 }
 

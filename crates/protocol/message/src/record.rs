@@ -63,23 +63,29 @@ pub mod sys_flag {
 /// Reasons for which bytes are not a valid record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    #[error("record truncated: {what} needs {need} bytes, but only {have} are left")]
+    #[error("the stored message is truncated: its {what} needs {need} bytes, but only {have} are left")]
     Truncated { what: &'static str, need: usize, have: usize },
-    #[error("record magic {found:#010x} is neither version 1 nor version 2")]
+    #[error(
+        "the stored message has an unknown format: its magic number {found:#010x} belongs neither to \
+         version 1 nor to version 2"
+    )]
     Magic { found: i32 },
-    #[error("record size {size} is below the smallest possible, {RECORD_LEN_MIN}")]
+    #[error(
+        "the stored message gives its size as {size} bytes, but the smallest possible size is \
+         {RECORD_LEN_MIN}"
+    )]
     Size { size: i32 },
-    #[error("record {what} has negative length {len}")]
+    #[error("the field {what} of the stored message has the negative length {len}")]
     NegativeLength { what: &'static str, len: i32 },
-    #[error("record has a size of {total} bytes, but its fields end at {end}")]
+    #[error("the stored message gives its size as {total} bytes, but its fields end at byte {end}")]
     Trailing { total: usize, end: usize },
-    #[error("record {what} is not UTF-8 at byte {at} of it")]
+    #[error("the field {what} of the stored message is not valid UTF-8, from its byte {at} on")]
     NotUtf8 { what: &'static str, at: usize },
-    #[error("record {what} has the invalid port {port}")]
+    #[error("the field {what} of the stored message has the invalid port {port}")]
     Port { what: &'static str, port: i32 },
-    #[error("position {what} {value} does not fit in 63 bits")]
+    #[error("the message's {what} is {value}, which does not fit in 63 bits")]
     Position { what: &'static str, value: u64 },
-    #[error("at byte {at} of the buffer: {source}")]
+    #[error("the message that begins at byte {at} cannot be read: {source}")]
     At { at: usize, source: Box<RecordError> },
 }
 

@@ -70,7 +70,7 @@ const SYSTEM_GROUP_PREFIXES: [&str; 2] = ["CID_RMQ_SYS_", "%SYS%"];
 pub enum NameError {
     #[error("the {what} name is empty")]
     Empty { what: &'static str },
-    #[error("the {what} name of {len} bytes is longer than {max}")]
+    #[error("the {what} name of {len} bytes is longer than {max} bytes, which is the limit")]
     TooLong { what: &'static str, len: usize, max: usize },
     #[error(
         "the {what} name {name:?} contains {found:?}, but only letters, digits, %, |, - and _ are allowed"

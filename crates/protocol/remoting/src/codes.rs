@@ -187,8 +187,8 @@ pub mod request {
         let name = name(code).map(|name| format!(" ({name})")).unwrap_or_default();
         let reason = match code {
             CONTROLLER_ALTER_SYNC_STATE_SET..=CONTROLLER_APPLY_BROKER_ID => {
-                ": there is no controller, as each broker group elects its leader by Raft; use `raftmq \
-                 member`"
+                ": there is no controller, because each broker group elects its leader by Raft; use \
+                 `raftmq member`"
             }
             _ => "",
         };

@@ -70,15 +70,18 @@ pub struct Command {
 pub enum CommandError {
     #[error("header is not JSON: {0}")]
     Text(#[from] TextError),
-    #[error("header has an invalid value: {0}")]
+    #[error("the header has an invalid value: {0}")]
     Shape(#[from] ValueTypeError),
-    #[error("header has more than {EXT_FIELDS_MAX} ext fields")]
+    #[error("the header has more than {EXT_FIELDS_MAX} ext fields, which is the limit")]
     TooManyFields,
-    #[error("binary header: {what} needs {need} bytes at {at}, but only {have} are left")]
+    #[error(
+        "the binary header is truncated: {what} needs {need} bytes at position {at}, but only {have} are \
+         left"
+    )]
     Truncated { what: &'static str, at: usize, need: usize, have: usize },
-    #[error("binary header: {what} has the invalid length {len}")]
+    #[error("in the binary header, {what} has the invalid length {len}")]
     Length { what: &'static str, len: i32 },
-    #[error("binary header: {extra} unexpected bytes after its end")]
+    #[error("the binary header is followed by {extra} unexpected bytes")]
     Trailing { extra: usize },
 }
 

@@ -382,7 +382,7 @@ impl SharedConnection {
                 tracing::trace!(
                     addr = self.addr,
                     code = command.code,
-                    "a response arrived for which no request waits"
+                    "a response has arrived, but no request is waiting for it"
                 );
             }
             None => self.handle_request(command),
@@ -398,7 +398,11 @@ impl SharedConnection {
             return tracing::trace!(addr = self.addr, code, "an unexpected request");
         };
         if requests.try_send(request).is_err() {
-            tracing::warn!(addr = self.addr, code, "a request of the peer was dropped, as too many wait");
+            tracing::warn!(
+                addr = self.addr,
+                code,
+                "a request of the peer was dropped, because too many requests are waiting"
+            );
         }
     }
 

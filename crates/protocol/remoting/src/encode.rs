@@ -14,11 +14,11 @@ use crate::json::{is_plain, put_number, put_string};
 /// Reasons for which a command cannot be encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    #[error("header of {len} bytes is longer than {HEADER_LEN_MAX}")]
+    #[error("the header has {len} bytes, but the limit is {HEADER_LEN_MAX}")]
     HeaderTooLong { len: usize },
-    #[error("frame of {len} bytes is longer than {FRAME_LEN_MAX}")]
+    #[error("the frame has {len} bytes, but the limit is {FRAME_LEN_MAX}")]
     FrameTooLong { len: usize },
-    #[error("ext field name of {len} bytes is too long for a binary header")]
+    #[error("the name of a header field has {len} bytes, which is too long for a binary header")]
     NameTooLong { len: usize },
 }
 

@@ -23,11 +23,11 @@ pub type ShapeError = ValueTypeError;
 /// Reasons for which a body cannot be decoded or encoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    #[error("body of {len} bytes is longer than {FRAME_LEN_MAX}")]
+    #[error("the body has {len} bytes, but the limit is {FRAME_LEN_MAX}")]
     TooLong { len: usize },
     #[error("body is not JSON: {0}")]
     Text(#[from] TextError),
-    #[error("body has an invalid value: {0}")]
+    #[error("the body has an invalid value: {0}")]
     Shape(#[from] ValueTypeError),
     #[error("body cannot be written: {0}")]
     Write(#[from] serde_json::Error),

@@ -46,13 +46,15 @@ impl RawFrame {
 /// unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("frame of {len} bytes is longer than {max}")]
+    #[error("the frame has {len} bytes, but the limit is {max}")]
     TooLong { len: usize, max: usize },
-    #[error("frame length {len} is too short for the header length")]
+    #[error(
+        "the frame has only {len} bytes, so it cannot even contain the field with the length of its header"
+    )]
     TooShort { len: usize },
-    #[error("header of {header} bytes is longer than the frame, which has {available} left")]
+    #[error("the header claims to have {header} bytes, but only {available} bytes of the frame are left")]
     HeaderBeyondFrame { header: usize, available: usize },
-    #[error("header of {header} bytes is longer than {HEADER_LEN_MAX}")]
+    #[error("the header has {header} bytes, but the limit is {HEADER_LEN_MAX}")]
     HeaderTooLong { header: usize },
     #[error("unknown header serialization {found}")]
     Serialization { found: u8 },

@@ -87,7 +87,10 @@ impl MessageKind {
 /// The reason why received bytes are not a valid message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("a message has {length} bytes, but must have from 9 to {limit}")]
+    #[error(
+        "an internal message from another member has {length} bytes, but its size must be between 9 and \
+         {limit} bytes"
+    )]
     Length { length: usize, limit: usize },
     #[error(
         "the other member uses protocol version {0} and this release uses version {PROTOCOL_VERSION}: run \
@@ -96,11 +99,11 @@ pub(crate) enum WireError {
     Version(u32),
     #[error("unknown message kind {0}")]
     Kind(u8),
-    #[error("a {kind:?} message ends early, at {what}")]
+    #[error("a {kind:?} message from another member is truncated: it ends before its {what} is complete")]
     Short { kind: MessageKind, what: &'static str },
-    #[error("a {kind:?} message has {left} bytes too many")]
+    #[error("a {kind:?} message from another member has {left} unexpected bytes at its end")]
     Trailing { kind: MessageKind, left: usize },
-    #[error("a {kind:?} message has an invalid {what}")]
+    #[error("a {kind:?} message from another member has an invalid {what}")]
     Bad { kind: MessageKind, what: &'static str },
 }
 

@@ -79,15 +79,16 @@ fn tables() -> [Vec<String>; 5] {
     let may_change =
         |right: &str| ["Create", "Update", "Delete", "super"].iter().any(|own| right.contains(own));
     let requests = table_rows(include_str!("../../../../../docs/reference/requests.md"))
-        .filter(|row| may_change(row[3]));
+        .filter(|row| may_change(row[0]));
+    let code_of = |request: &str| request.split(['(', ')']).nth(1).unwrap().to_owned();
     let (_, settings) = include_str!("../../../../../docs/reference/configuration.md")
         .split_once("## Settings of a broker group")
         .unwrap();
     let configs = [json!(TopicConfig::default()), json!(SubscriptionGroupConfig::default())];
     [
         actions.collect(),
-        requests.map(|row| row[0].to_owned()).collect(),
-        table_rows(settings).map(|row| row[0].to_owned()).collect(),
+        requests.flat_map(|row| row[2].split(", ")).map(code_of).collect(),
+        table_rows(settings).map(|row| row[0].split('`').next().unwrap().to_owned()).collect(),
         attributes(),
         configs.iter().flat_map(|config| config.as_object().unwrap().keys().cloned()).collect(),
     ]

@@ -18,15 +18,21 @@ use crate::state::Topics;
 /// The reasons for which a message cannot be delivered.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RedeliveryError {
-    #[error("its record is not in the log any more")]
+    #[error("the delayed message is not in the log any more")]
     NotInLog,
-    #[error("its record cannot be read: {0}")]
+    #[error("the delayed message cannot be read from the log: {0}")]
     Unreadable(#[from] RecordError),
-    #[error("its property REAL_TOPIC names the invalid topic {0:?}")]
+    #[error(
+        "the destination of the delayed message (its property REAL_TOPIC) is {0:?}, which is not a valid \
+         topic"
+    )]
     Topic(String),
-    #[error("its property REAL_QID names the invalid queue {0:?}")]
+    #[error(
+        "the destination queue of the delayed message (its property REAL_QID) is {0:?}, which is not a \
+         valid queue id"
+    )]
     Queue(String),
-    #[error("its record cannot be written: {0}")]
+    #[error("the delayed message cannot be copied to its destination topic: {0}")]
     Unwritable(#[from] BuildError),
 }
 
@@ -126,13 +132,13 @@ mod tests {
     #[test]
     fn invalid_destination_is_named_in_the_error() {
         for (topic, queue, why) in [
-            ("", "1", "topic \"\""),
-            ("../x", "1", "topic \"../x\""),
-            (SCHEDULE_TOPIC, "1", "topic \"SCHEDULE"),
-            (TIMER_TOPIC, "1", "topic \"rmq_sys"),
-            ("T", "", "queue \"\""),
-            ("T", "-1", "queue \"-1\""),
-            ("T", "65536", "queue \"65536\""),
+            ("", "1", "REAL_TOPIC) is \"\""),
+            ("../x", "1", "REAL_TOPIC) is \"../x\""),
+            (SCHEDULE_TOPIC, "1", "REAL_TOPIC) is \"SCHEDULE"),
+            (TIMER_TOPIC, "1", "REAL_TOPIC) is \"rmq_sys"),
+            ("T", "", "REAL_QID) is \"\""),
+            ("T", "-1", "REAL_QID) is \"-1\""),
+            ("T", "65536", "REAL_QID) is \"65536\""),
         ] {
             let properties = format!("REAL_TOPIC\u{1}{topic}\u{2}REAL_QID\u{1}{queue}\u{2}");
             let error = redeliver(&properties).unwrap_err().to_string();

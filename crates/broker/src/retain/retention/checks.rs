@@ -13,7 +13,8 @@ use crate::retain::claims::{Rules, Stretch};
 fn passes(is_safe: bool, what: std::fmt::Arguments<'_>) -> bool {
     if !is_safe {
         tracing::info!(
-            "{what} stay for now, because the check before their deletion has found them still needed"
+            "{what} are not deleted now, because the last check before the deletion has found that they \
+             are still needed"
         );
     }
     is_safe

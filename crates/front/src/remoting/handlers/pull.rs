@@ -54,7 +54,7 @@ fn log_refusal(
         let client = channel.peer;
         tracing::warn!(
             group, topic, %client, version, ?known, code, %remark, before,
-            "a pull is refused, as its subscription is unknown or outdated"
+            "a pull is refused, because its subscription is unknown or outdated"
         );
     }
 }

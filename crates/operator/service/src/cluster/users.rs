@@ -44,7 +44,7 @@ impl UserComparison {
         let Some((first, first_users)) = groups.next() else { return Vec::new() };
         let may_see_users = caller.role(&node.cluster) == Some(Role::Own);
         let compare = |(name, users): (&String, &Arc<Directory>)| {
-            let differences = differences(users, first_users, &access.key);
+            let differences = differences(name, users, first_users, &access.key);
             if differences.is_empty() {
                 return None;
             }
@@ -63,8 +63,8 @@ impl UserComparison {
     }
 }
 
-/// Returns a sentence for each way in which `users` differs from `reference`.
-fn differences(users: &Directory, reference: &Directory, key: &AclKey) -> Vec<String> {
+/// Returns a sentence for each way in which the `users` of a broker group differ from `reference`.
+fn differences(broker: &str, users: &Directory, reference: &Directory, key: &AclKey) -> Vec<String> {
     let mut surplus = Vec::new();
     let mut missing = Vec::new();
     let mut changed = Vec::new();
@@ -74,12 +74,13 @@ fn differences(users: &Directory, reference: &Directory, key: &AclKey) -> Vec<St
             Edit::DeleteUser(name) => surplus.push(name),
             Edit::PutUser(user) if users.user(&user.name).is_none() => missing.push(user.name),
             Edit::PutUser(user) => changed.push(user.name),
-            Edit::SetTrustedAddresses(_) => sentences.push(tr!("answer-it-trusts-other-addresses")),
+            Edit::SetTrustedAddresses(_) => sentences.push(tr!("answer-it-trusts-other-addresses", broker)),
         }
     }
-    sentences.extend(named_users(&surplus).map(|users| tr!("answer-it-also-has", users)));
-    sentences.extend(named_users(&changed).map(|users| tr!("answer-it-has-another-secret-or", users)));
-    sentences.extend(named_users(&missing).map(|users| tr!("answer-it-lacks", users)));
+    sentences.extend(named_users(&surplus).map(|users| tr!("answer-it-also-has", broker, users)));
+    sentences
+        .extend(named_users(&changed).map(|users| tr!("answer-it-has-another-secret-or", broker, users)));
+    sentences.extend(named_users(&missing).map(|users| tr!("answer-it-lacks", broker, users)));
     sentences
 }
 

@@ -189,8 +189,9 @@ impl Survey {
 /// Refuses a change that needs the leader of a broker group.
 pub(crate) fn no_leader(broker: &str) -> Problem {
     ProblemKind::Unavailable.with(format!(
-        "no leader of {broker} answers: start the nodes that are down. If most of them are lost for good, see \
-         docs/operate/recovery.md, or give the broker group up with `raftmq cluster retire-broker {broker} --force`"
+        "no leader of {broker} answers: start the nodes that are down. If a majority of the broker \
+         group's nodes is permanently lost, see docs/operate/recovery.md, or abandon the broker group and \
+         its messages with `raftmq cluster retire-broker {broker} --force`"
     ))
 }
 
@@ -227,8 +228,8 @@ impl Planner<'_> {
         }
         if self.layout.groups.contains_key(broker) && self.survey.has_archive() {
             return Err(ProblemKind::Exists.with(format!(
-                "cannot add the broker group, because the folder {broker} of the archive belongs to \
-                     a retired broker group: choose another name"
+                "cannot add the broker group, because a retired broker group had the name {broker}, and \
+                 the archive may still hold its messages under that name: choose another name"
             )));
         }
         let slot = match port {

@@ -54,5 +54,8 @@ impl LocalMember {
 }
 
 pub(super) fn not_of_member(request: &Request) -> Problem {
-    ProblemKind::Invalid.with(format!("a single member does not execute {}", request.spec().name))
+    ProblemKind::Invalid.with(format!(
+        "{} is an operation for the whole cluster, so it cannot be sent to a single member",
+        request.spec().name
+    ))
 }

@@ -76,8 +76,10 @@ impl LocalMember {
         let member = self.node.members().into_iter().find(|member| member.broker_name() == self.name());
         let heard = member.and_then(|member| member.witnessed_changes());
         let heard = heard.ok_or_else(|| {
-            ProblemKind::Unavailable
-                .with("this node has not been able to confirm its users with another node since it started")
+            ProblemKind::Unavailable.with(
+                "this node cannot confirm which users exist. Since this node started, no other node has \
+                 told it that its own list of users is up to date",
+            )
         })?;
         Ok(if heard.concerns(revision) { heard } else { MissedUsers::default() })
     }
@@ -92,7 +94,10 @@ impl LocalMember {
         self.complete_announced_change().await?;
         let entry = entry_for(&request, brokers, &*self.node.settings);
         let entry = entry.ok_or_else(|| {
-            ProblemKind::Invalid.with("this kind of operation cannot be recorded in the journal")
+            ProblemKind::Invalid.with(
+                "this kind of operation cannot be recorded in the journal (the list of changes for the \
+                 whole cluster)",
+            )
         })?;
         let followers = self.layout()?.map(|layout| layout.journal_followers());
         let previous = self.journal().followed();
@@ -176,7 +181,8 @@ impl LocalMember {
             && self.can_follow_journal()
             && let Err(problem) = self.change_journal(JournalCommand::Follow(step.revision)).await
         {
-            tracing::debug!(%problem, "the first broker group will repeat a change whose revision is not recorded");
+            tracing::debug!(%problem, "a change for the whole cluster could not be recorded as done, so the first broker group \
+                 will repeat it");
         }
         self.lasting.journal_followed.notify_waiters();
         result

@@ -190,7 +190,8 @@ impl LocalMember {
     pub(super) async fn end_lease(&self, end: EndLease) -> Result<(), Problem> {
         let EndLease { group, topic, queue: queue_id, offset, end, .. } = end;
         let missing = ProblemKind::NotFound.with(format!(
-            "{queue_id}/{offset} of {} is not in flight in the consumer group {}: list the messages in flight again",
+            "the message {queue_id}/{offset} of {} is not in flight in the consumer group {}: list the \
+             messages in flight again, because the position may have changed",
             quoted(&topic),
             quoted(&group)
         ));

@@ -157,7 +157,10 @@ impl LocalMember {
             outcome = run(NEEDED_ARCHIVE_WAIT, query).await;
         }
         let outcome = outcome.map_err(|error| ProblemKind::Unavailable.with(error))?;
-        outcome.unwrap_or_else(|| Err(ProblemKind::Failed.with("the thread of the query has failed")))
+        outcome.unwrap_or_else(|| {
+            Err(ProblemKind::Failed
+                .with("the query has failed because of an internal error: see the node's log"))
+        })
     }
 
     pub(super) fn existing_topic(&self, name: &str) -> Result<Arc<Topic>, Problem> {

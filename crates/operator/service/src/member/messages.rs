@@ -217,7 +217,8 @@ impl LocalMember {
         let queue_id = match (list.queue, &list.lite_topic) {
             (None, None) => return Ok(0..topic.queues()),
             (Some(_), Some(_)) => {
-                return Err(ProblemKind::Invalid.with("name a queue or a lite topic, but not both"));
+                return Err(ProblemKind::Invalid
+                    .with("cannot list the messages: name a queue or a lite topic, but not both"));
             }
             (Some(queue), None) => {
                 let existing = self.broker().queues().existing_queue_id(&topic.name, queue.cast_signed());

@@ -135,9 +135,8 @@ impl LocalMember {
             Call::NextCargo => return json_of(self.next_cargo()),
             Call::Operation(request) => *request,
             _ => {
-                return Err(
-                    ProblemKind::Invalid.with("this operation is an action, so it cannot run as a query")
-                );
+                return Err(ProblemKind::Invalid
+                    .with("this operation changes something, so it cannot be sent as a read-only query"));
             }
         };
         match request {

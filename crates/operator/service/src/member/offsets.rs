@@ -26,8 +26,8 @@ fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
         }
         Position::Offset(_) => {
             return Err(ProblemKind::Invalid.with(
-                "cannot reset to an offset without a queue, because an offset belongs to one queue: \
-                     name its broker and its queue",
+                "cannot reset to this offset, because you have not named a queue. An offset belongs to \
+                 one queue, so name the broker and the queue",
             ));
         }
     })
@@ -112,8 +112,8 @@ impl LocalMember {
         }
         if self.is_broadcasting(&reset.group) {
             return Err(ProblemKind::Refused.with(
-                "cannot reset the offsets, because the consumer group broadcasts, so its consumers \
-                     keep their offsets themselves",
+                "cannot reset the offsets, because the consumer group broadcasts. Broadcasting consumers \
+                 store their offsets on their own hosts, and not on the broker",
             ));
         }
         if is_light_queue

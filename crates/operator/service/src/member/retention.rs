@@ -16,8 +16,8 @@ fn changed_topic(before: &Topic, change: &PreviewSetting) -> Result<Topic, Probl
     for (name, value) in second.into_iter().chain([(change.key.as_str(), change.value.as_str())]) {
         if ![RETENTION_MS, RESERVE_TIME].contains(&name) {
             return Err(ProblemKind::Invalid.with(
-                "cannot preview this setting for a topic: the only retention settings of a topic are \
-                 `retention.ms` and `reserve.time`",
+                "cannot preview the effect of this setting on a single topic: the only retention settings \
+                 of a topic are `retention.ms` and `reserve.time`",
             ));
         } else if value == REMOVED_ATTRIBUTE {
             topic.attributes.remove(name);

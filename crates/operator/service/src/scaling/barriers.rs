@@ -33,7 +33,8 @@ pub(crate) async fn lift_barriers(brokers: &Brokers) {
             if (!barriers.is_empty() || leader.handover().is_some()) && leader.is_leader() {
                 is_idle = false;
                 if let Err(problem) = Box::pin(take_round(brokers, &leader, barriers)).await {
-                    tracing::debug!(%problem, "the barriers stay as they are in this round");
+                    tracing::debug!(%problem, "the barriers that keep messages in order cannot be updated now; this is tried \
+                         again");
                 }
             }
         }

@@ -33,7 +33,7 @@ pub(crate) async fn control(brokers: &Brokers) {
             Some((layout, leader)) => {
                 let home = Home::named(brokers, name).await;
                 if let Err(problem) = Box::pin(take_round(&home, &leader, layout, &mut run)).await {
-                    tracing::debug!(%problem, "the layout is not changed in this round");
+                    tracing::debug!(%problem, "the layout cannot be changed now; this is tried again");
                 }
             }
             None => run = None,

@@ -177,8 +177,8 @@ async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
         && home.answers(other).await
     {
         return Err(ProblemKind::Exists.with(format!(
-            "this node cannot join, because another node {id} is running at {}: give this node \
-                 another id",
+            "this node cannot join, because a node with the same id {id} is already running at {}: give \
+             this node a different id",
             other.http
         )));
     }

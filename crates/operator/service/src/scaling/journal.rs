@@ -76,13 +76,15 @@ pub(crate) async fn act_everywhere(
         Ok(decreed) => decreed,
         Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
             return Err(problem.kind.with(format!(
-                "{problem}. Either all broker groups get the change, or no broker group gets it"
+                "{problem}. The outcome of your change is not known yet. The change will be applied \
+                 either to all broker groups or to none of them"
             )));
         }
         Err(problem) if has_layout => {
             return Err(problem.kind.with(format!(
-                "{problem}. Changes for the whole cluster need a leader of {home}. To change one broker group now, name it \
-                 with --broker"
+                "{problem}. Changes for the whole cluster are possible only while the broker group {home} \
+                 has a leader. To change only one broker group now, select that broker group with \
+                 --broker"
             )));
         }
         Err(_) => return fan_out.execute(None, plain).await,
@@ -111,8 +113,8 @@ pub(crate) async fn act_everywhere(
     fan_out.combine(&plain, results).map_err(|problem| match late.is_empty() {
         true => problem,
         false => ProblemKind::OutcomeUnknown.with(format!(
-            "{problem}. The cluster repeats the change on {} as soon as each of these broker groups \
-                 has a leader that answers",
+            "{problem}. The cluster automatically retries the change on these broker groups: {}. Each of \
+             them gets the change as soon as it has a leader that answers",
             late.join(", ")
         )),
     })
@@ -237,7 +239,7 @@ impl Progress {
         if leader.journal().announced().is_some()
             && let Err(problem) = leader.settle_journal().await
         {
-            tracing::debug!(%problem, "a change of the journal stays announced for now");
+            tracing::debug!(%problem, "a change for the whole cluster cannot be completed now; this is tried again");
         }
         let end = leader.journal().followed();
         let Some(settled) = self.settled.replace(end).filter(|settled| *settled > 0) else { return };

@@ -80,8 +80,8 @@ impl Home<'_> {
                 let heir = to.as_ref().map_or_else(|| Ok(self.name.clone()), known)?;
                 if heir == *broker {
                     return Err(ProblemKind::Invalid.with(format!(
-                        "{broker} is being retired, so it cannot take over its own topics: name another \
-                             broker group"
+                        "{broker} is the broker group that you want to retire, so it cannot be the \
+                         destination of its own topics: name another broker group"
                     )));
                 }
                 let bequest = reshape(Aim::Bequeath { from: broker.clone(), heir }, true);
@@ -101,8 +101,8 @@ impl Home<'_> {
         let shapes = self.shapes(&reshape.brokers, vec![topic.to_owned()]).await?.remove(topic);
         let shapes = shapes.ok_or_else(|| {
             ProblemKind::NotFound.with(format!(
-                "there is no topic {} among the application topics: `raftmq topic list` lists these \
-                     topics",
+                "there is no topic {}, or it is a system topic: `raftmq topic list` lists the topics that \
+                 you can choose",
                 quoted(topic)
             ))
         })?;
@@ -114,9 +114,9 @@ impl Home<'_> {
             )));
         } else if is_resize && shapes.0.values().any(|shape| shape.topic.has_priorities()) {
             return Err(ProblemKind::Refused.with(format!(
-                "this command cannot resize {topic}, because it is a priority topic with one queue \
-                     for each priority. To change the number of queues, use `raftmq topic change \
-                     --queues`"
+                "this command cannot resize {topic}, because it is a priority topic, which has one queue \
+                 for each priority. For a priority topic, change the number of queues with `raftmq topic \
+                 change --queues` instead"
             )));
         }
         let all = reshape.clone();

@@ -77,15 +77,15 @@ fn errors_describe_invalid_json_headers() {
         ("{\"code\":1}x", "header is not JSON: text after the object at byte 10"),
         (
             "{\"code\":\"x\"}",
-            "header has an invalid value: invalid type: string \"x\", expected a whole number in range",
+            "the header has an invalid value: invalid type: string \"x\", expected a whole number in range",
         ),
         (
             "{\"code\":2147483648}",
-            "header has an invalid value: invalid value: integer `2147483648`, expected i32",
+            "the header has an invalid value: invalid value: integer `2147483648`, expected i32",
         ),
         (
             "{\"code\":1,\"extFields\":[]}",
-            "header has an invalid value: invalid type: sequence, expected an object",
+            "the header has an invalid value: invalid type: sequence, expected an object",
         ),
         ("{\"code\":1,\"extFields\":{\"a\":\"\\q\"}}", "header is not JSON: an unknown escape at byte 28"),
     ] {
