@@ -11,13 +11,11 @@
   </properties>
 
   <dependencies>
-    <!-- snippet: dependency -->
     <dependency>
       <groupId>org.apache.rocketmq</groupId>
       <artifactId>rocketmq-client</artifactId>
       <version>5.5.0</version>
     </dependency>
-    <!-- end: dependency -->
   </dependencies>
 
   <build>

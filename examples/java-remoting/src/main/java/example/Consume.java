@@ -11,7 +11,6 @@ import org.apache.rocketmq.common.message.MessageExt;
 /** Prints the paid orders of the topic Orders until you press Ctrl-C. */
 public final class Consume {
     public static void main(String[] args) throws Exception {
-        // snippet: consume
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("billing");
         consumer.setNamesrvAddr(System.getenv().getOrDefault("NAMESRV_ADDR", "127.0.0.1:9876"));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
@@ -27,6 +26,5 @@ public final class Consume {
         consumer.start();
         // The consumer's threads keep the program running. shutdown saves the consumer's progress.
         Runtime.getRuntime().addShutdownHook(new Thread(consumer::shutdown));
-        // end: consume
     }
 }

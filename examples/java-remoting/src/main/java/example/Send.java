@@ -9,7 +9,6 @@ import org.apache.rocketmq.common.message.Message;
 /** Sends three orders to the topic Orders. */
 public final class Send {
     public static void main(String[] args) throws Exception {
-        // snippet: send
         DefaultMQProducer producer = new DefaultMQProducer("shop");
         producer.setNamesrvAddr(System.getenv().getOrDefault("NAMESRV_ADDR", "127.0.0.1:9876"));
         producer.start();
@@ -27,6 +26,5 @@ public final class Send {
         } finally {
             producer.shutdown();
         }
-        // end: send
     }
 }
