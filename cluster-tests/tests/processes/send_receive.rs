@@ -121,7 +121,7 @@ fn missing_name_server_and_large_message_are_reported() {
     let unused = PortBlock::reserve().unwrap();
     let nobody = unused.addr(PortKind::NameServer).to_string();
     for arguments in [&["send", "orders", "one"][..], &["receive", "orders"]] {
-        expect_failure(&nobody, arguments, b"", 5, "name another with --namesrv");
+        expect_failure(&nobody, arguments, b"", 5, "name another name server with --namesrv");
     }
     let large = vec![b'x'; 4 * 1024 * 1024 + 1];
     expect_failure(&nobody, &["send", "orders", "-"], &large, 2, "larger than 4 MiB");
