@@ -67,10 +67,6 @@ fn check_isolation(allow: &[&str], deny: &[&str], archive: Option<tempfile::Temp
         // Reading the state takes long, and nearly all of it changes only through the log.
         if scene.log_end() != log_end || at + 1 == rows.len() {
             let earlier = std::mem::replace(&mut state, scene.state_of_b());
-            if state != earlier {
-                // The lag is read queue by queue, so a retry that moves between two queues meanwhile can be missed once.
-                state = scene.state_of_b();
-            }
             for (path, now) in state.iter().filter(|(path, now)| earlier[*path] != **now) {
                 failures.push(format!("{name} changes {path}\n  from {}\n  to   {now}", earlier[path]));
             }

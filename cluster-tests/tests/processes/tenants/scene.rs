@@ -255,8 +255,26 @@ impl Scene {
         self.root.get("/cluster")["max_physical_offset"].as_u64().unwrap()
     }
 
-    /// Returns all that operators can see of B, by the path that shows it.
+    /// Returns all that operators can see of B, by the path that shows it. All paths show the same position of the log,
+    /// although the broker may be moving B's retries between two queues.
     pub(super) fn state_of_b(&self) -> BTreeMap<String, Value> {
+        let mut state = BTreeMap::new();
+        wait_until("a reading during which the log does not grow", || {
+            let log_end = self.log_end();
+            self.wait_for_queues();
+            state = self.read_state_of_b();
+            self.log_end() == log_end
+        });
+        self.renew_consumer_of_b();
+        state
+    }
+
+    /// Waits until all committed messages are in their queues, as every lookup does.
+    fn wait_for_queues(&self) {
+        self.root.call(command(request::VIEW_MESSAGE_BY_ID, "offset=0"));
+    }
+
+    fn read_state_of_b(&self) -> BTreeMap<String, Value> {
         let topics = topics_of_b().into_iter().filter(|topic| !holds_popped_retries(topic));
         let topics = topics.map(|topic| format!("/topics/{}", percent_encoded(&topic)));
         let others = [
@@ -284,15 +302,12 @@ impl Scene {
             (path, value)
         };
         let of_children = ("children".to_owned(), children::state(&self.root));
-        let state = topics.chain(others).map(read).chain([of_children]).collect();
-        self.renew_consumer_of_b();
-        state
+        topics.chain(others).map(read).chain([of_children]).collect()
     }
 
     /// Returns the number of messages in each topic that has some.
     pub(super) fn message_counts(&self) -> BTreeMap<String, u64> {
-        // A lookup waits until all committed messages are in their queues.
-        self.root.call(command(request::VIEW_MESSAGE_BY_ID, "offset=0"));
+        self.wait_for_queues();
         let page = self.root.get("/api/v1/topics?all=true");
         let count_of =
             |topic: &Value| (topic["name"].as_str().unwrap().to_owned(), topic["messages"].as_u64().unwrap());
