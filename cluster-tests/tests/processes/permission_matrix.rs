@@ -656,6 +656,7 @@ fn render_row(sample: &'static Sample, recordings: &[String]) -> (String, String
     (label, cells.join(" | "))
 }
 
+const MATRIX: &str = "cluster-tests/compat/security/matrix.md";
 const LEGEND: &str = "\
 Each cell has the answers to six callers: **no signature, wrong secret, without permission, with permission, administrator, \
 whitelisted address**.
@@ -684,19 +685,12 @@ fn documented_matrix_is_current() {
     let table = format!(
         "\n{LEGEND}\n| count | requests | server | RaftMQ | RocketMQ {old} | RocketMQ {new} |\n|---|---|---|---|---|---|\n{rows}\n"
     );
-    let document = read("cluster-tests/compat/security/matrix.md");
-    let (head, rest) = document
-        .split_once("<!-- matrix -->\n")
-        .expect("cluster-tests/compat/security/matrix.md has the start marker");
-    let (written, tail) = rest
-        .split_once("<!-- /matrix -->")
-        .expect("cluster-tests/compat/security/matrix.md has the end marker");
+    let document = read(MATRIX);
+    let (head, rest) = document.split_once("<!-- matrix -->\n").expect("the matrix has the start marker");
+    let (written, tail) = rest.split_once("<!-- /matrix -->").expect("the matrix has the end marker");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         let document = format!("{head}<!-- matrix -->\n{table}<!-- /matrix -->{tail}");
-        return fs::write(Path::new(ROOT).join("cluster-tests/compat/security/matrix.md"), document).unwrap();
+        return fs::write(Path::new(ROOT).join(MATRIX), document).unwrap();
     }
-    assert!(
-        written == table,
-        "the matrix in cluster-tests/compat/security/matrix.md is outdated; run this test with UPDATE_DOCS=1"
-    );
+    assert!(written == table, "the matrix in {MATRIX} is outdated; run this test with UPDATE_DOCS=1");
 }

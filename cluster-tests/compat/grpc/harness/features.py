@@ -1,4 +1,4 @@
-"""Runs the cases for priorities, lite topics and long tasks in each setup, and makes their table."""
+"""Runs the cases for priorities, lite topics and long tasks in each setup."""
 
 from __future__ import annotations
 
@@ -77,7 +77,3 @@ async def run_setups(names: list[str], languages: list[str], only: str, port_off
     """Returns whether no case has failed with RaftMQ, or, if only RocketMQ ran, with that."""
     passed = {name: await run_setup(name, languages, only, port_offset) for name in names}
     return all(passed[name] for name in set(names) - {"reference"} or names)
-
-
-def table() -> str:
-    return suite.table_of(sections(SharedFault()), CLIENTS, setups_of)
