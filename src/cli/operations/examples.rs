@@ -71,6 +71,12 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
         "queryMsgByOffset -t Orders -b broker-a -i 0 -o 17",
     ),
     ("Send a stored message again", "message resend Orders broker-a/0/17", ""),
+    (
+        "Deliver a message to one consumer group again",
+        "message resend Orders broker-a/0/17 --group billing",
+        "",
+    ),
+    ("Skip a message, and keep it as a dead letter", "message skip Orders broker-a/0/17 --group billing", ""),
     ("Cancel one delayed message", "delay cancel Orders --id ID", ""),
     ("List the consumer groups that lag", "group list --lagging", "consumerProgress"),
     ("Find out why a consumer group lags", "group show billing", "consumerStatus -g billing"),
@@ -103,6 +109,11 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
         "Consume again from a time",
         "offset reset billing Orders --to 2026-03-01T14:30",
         "resetOffsetByTime -g billing -t Orders -s TIME",
+    ),
+    (
+        "Go back to a time, and skip nothing",
+        "offset reset billing Orders --to 2h --rewind-only",
+        "resetOffsetByTime -g billing -t Orders -s TIME -f false",
     ),
     (
         "Skip the backlog",

@@ -55,7 +55,7 @@ pub(crate) enum Noun {
     Topic(With<TopicVerb>),
     /// List, show, create, change or delete consumer groups, or find out why a consumer group lags
     Group(With<GroupVerb>),
-    /// Send, receive, list, search for, show or resend messages
+    /// Send, receive, list, search for, show, skip or resend messages
     #[command(subcommand)]
     Message(MessageVerb),
     /// Show, reset, copy or delete the offsets of a consumer group
@@ -130,7 +130,7 @@ pub(crate) enum GroupVerb {
     InFlight(ListInFlight),
     /// Deliver a message again at once, although a consumer has popped it and has not acknowledged it yet
     Release(LeaseArgs),
-    /// Acknowledge a popped message without asking its consumer
+    /// Acknowledge a popped message without asking its consumer. Unlike `message skip`, this keeps no dead letter
     #[command(alias = "ack")]
     Acknowledge(LeaseArgs),
     Create(CreateGroup),
@@ -199,23 +199,55 @@ pub(crate) enum MessageVerb {
     Timeline(Flags<SearchMessages>),
     /// Show a message with its body, its properties, its consumer groups and its timeline
     Show {
-        topic: String,
-        /// BROKER/QUEUE/OFFSET, as lists show it
-        position: String,
+        #[command(flatten)]
+        message: MessageArgs,
         /// Print only the body. Unless the output is a terminal, the bytes are printed unchanged
         #[arg(long, conflicts_with_all = ["json", "csv"])]
         body: bool,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Send a copy of a stored message to its topic again, for all consumer groups
+    /// Send a copy of a stored message to its topic again, for all consumer groups, or deliver it to one consumer group again
     Resend {
-        topic: String,
-        /// BROKER/QUEUE/OFFSET, as lists show it
-        position: String,
+        #[command(flatten)]
+        message: MessageArgs,
+        /// Deliver the message only to this consumer group
+        #[arg(long)]
+        group: Option<String>,
+        /// With --group: only show what would change
+        #[arg(long, requires = "group")]
+        preview: bool,
         #[command(flatten)]
         common: CommonArgs,
     },
+    /// Skip one message for one consumer group, and keep it as a dead letter
+    Skip {
+        #[command(flatten)]
+        message: MessageArgs,
+        /// The consumer group. The message must be in flight, or be the next one that the consumer group gets from its queue
+        #[arg(long)]
+        group: String,
+        /// Only show what would change
+        #[arg(long)]
+        preview: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+// Names a stored message.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct MessageArgs {
+    topic: String,
+    /// BROKER/QUEUE/OFFSET, as lists show it
+    position: String,
+}
+
+impl MessageArgs {
+    fn query(self) -> Result<GetMessage, Problem> {
+        let (broker, queue, offset) = parse_position(&self.position)?;
+        Ok(GetMessage { topic: self.topic, broker: broker.to_owned(), queue, offset })
+    }
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -557,16 +589,21 @@ async fn run_message(verb: MessageVerb, world: World) -> anyhow::Result<()> {
         }
         MessageVerb::Timeline(flags) => show_timelines(flags, &world).await,
         MessageVerb::Search(flags) => flags.run(&[], &world).await,
-        MessageVerb::Resend { topic, position, common } => {
-            let (broker, queue, offset) = parse_position(&position)?;
-            Operator::new(&common, &world)?
-                .run(ResendMessage { topic, broker: broker.to_owned(), queue, offset })
-                .await
+        MessageVerb::Resend { message, group, preview, common } => {
+            let message = message.query()?;
+            let request: Request = match group {
+                Some(group) => RedeliverMessage { preview, ..RedeliverMessage::new(&group, message) }.into(),
+                None => ResendMessage::from(message).into(),
+            };
+            Operator::new(&common, &world)?.run(request).await
         }
-        MessageVerb::Show { topic, position, body, common } => {
-            let (operator, (broker, queue, offset)) =
-                (Operator::new(&common, &world)?, parse_position(&position)?);
-            let get = GetMessage { topic, broker: broker.to_owned(), queue, offset };
+        MessageVerb::Skip { message, group, preview, common } => {
+            let skip = SkipMessage { preview, ..SkipMessage::new(&group, message.query()?) };
+            Operator::new(&common, &world)?.run(skip).await
+        }
+        MessageVerb::Show { message, body, common } => {
+            let operator = Operator::new(&common, &world)?;
+            let get = message.query()?;
             if body { operator.print_body(get).await } else { operator.run(get).await }
         }
     }

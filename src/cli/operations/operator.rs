@@ -134,7 +134,7 @@ impl Operator {
     /// Executes an action, and waits for a leader if there is none. Returns the brokers that have made it.
     pub(crate) async fn change(&self, request: &Request) -> anyhow::Result<Vec<String>> {
         let deadline = Instant::now() + ELECTION_TIMEOUT;
-        let Done { message, brokers } = loop {
+        let done: Done = loop {
             match self.send(request.clone()).await {
                 Ok(answer) => break split_answer(&answer)?.0,
                 Err(error) if error.may_pass() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
@@ -144,9 +144,8 @@ impl Operator {
                 Err(error) => return Err(Problem::from(error).into()),
             }
         };
-        let consequences = message.strip_prefix(&request.outcome(&brokers.join(", ")));
-        consequences.filter(|text| !text.is_empty()).inspect(|text| note(&format!("warning:{text}")));
-        Ok(brokers)
+        request.consequences(&done).inspect(|text| note(&format!("warning: {text}")));
+        Ok(done.brokers)
     }
 
     /// Completes an action on the node's groups if its only failures come from earlier releases, or from
@@ -220,6 +219,10 @@ impl Operator {
             if let (Request::ResetOffsets(reset), false) = (&request, self.args.json) {
                 let preview = self.fetch(ResetOffsets { preview: true, ..reset.clone() }).await?;
                 details::print_reset(&split_answer(&preview)?.0, true)?;
+            }
+            if let Some(dry_run) = request.dry_run() {
+                let done: Done = split_answer(&self.fetch(dry_run.clone()).await?)?.0;
+                dry_run.consequences(&done).inspect(|text| note(text));
             }
             self.name_cluster().await?;
             self.extent(&request).await?.inspect(|extent| note(extent));

@@ -206,6 +206,7 @@ pub(super) async fn reset(
             broker: Some(BROKER.to_owned()),
             queue: place.map(|(queue, _)| queue),
             lite_topic: None,
+            rewind_only: false,
             preview: false,
         };
         session.act(reset).await?

@@ -169,6 +169,11 @@ fn every_operation_answers_as_the_description_says() {
     });
     call("POST /topics/Ordres/messages", json!({ "body": "x" }), 404);
     call("POST /topics/Orders/messages/broker-a/0/99/resend", json!({}), 404);
+    for verb in ["skip", "redeliver"] {
+        let preview = json!({ "group": "billing", "preview": true });
+        call(&format!("POST /topics/Orders/messages/broker-a/0/0/{verb}"), preview.clone(), 200);
+        call(&format!("POST /topics/Orders/messages/broker-a/0/99/{verb}"), preview, 404);
+    }
     let copy = call("POST /topics/Orders/messages/broker-a/0/0/resend", json!({}), 200);
     assert_ne!(copy["id"], "A0", "consumers that skip known ids must not skip the copy");
     wait_until("the copy", || {

@@ -6,6 +6,7 @@
 //! | `schema` | no tests: checks JSON against the OpenAPI description |
 //! | `commands` | the output of every command |
 //! | `http_api` | every operation, errors, pages of lists, failures of members |
+//! | `interventions` | resets, skips, and messages that one consumer group gets again |
 //! | `keys` | waiting messages that share a key |
 //! | `lite_topics` | the commands for lite topics, light queues and priorities |
 //! | `on_call` | timelines, the consumers of queues, sorted lists, the search in bodies |
@@ -13,6 +14,7 @@
 
 mod commands;
 mod http_api;
+mod interventions;
 mod keys;
 mod lite_topics;
 mod on_call;

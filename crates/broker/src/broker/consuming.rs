@@ -6,8 +6,9 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 
 use super::Broker;
-use crate::clients::Connection;
+use crate::clients::{Connection, SubscriptionLookup};
 use crate::consume::filter::{Filter, FilterError};
+use crate::consume::interventions::{Intervention, Skip};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
 use crate::consume::owed::{Fate, fate_of};
@@ -106,15 +107,34 @@ impl<C: Connection> Broker<C> {
         self.lite.seek(group, names, position, is_force).await
     }
 
+    /// Returns the checks for an operator's action on a consumer group.
+    pub fn intervention<'a>(&'a self, group: &'a str) -> Intervention<'a> {
+        let audience = self.clients.audience(group, None);
+        Intervention { replica: &self.replica, offsets: &self.offsets, gate: &self.gate, group, audience }
+    }
+
+    /// Makes a dead letter of a message, and lets its consumer group go on without it. Returns false if the consumer group
+    /// has moved since the skip was planned.
+    ///
+    /// # Errors
+    /// The dead letter is not stored. The consumer group is then still owed the message.
+    pub async fn skip_message(&self, skip: Skip) -> Result<bool, Error> {
+        match skip {
+            Skip::Lease(queue, receipt) => self.pop_service.make_dead_letter(queue, receipt).await,
+            Skip::Offset(skip) => Box::pin(self.resets.skip_message(skip)).await,
+        }
+    }
+
     /// Checks that offsets can be copied between two consumer groups. The destination may be missing.
     ///
     /// # Errors
-    /// Only one of them consumes the lite topics of a parent, the destination is a lane, or either of them has lanes.
+    /// Only one of them consumes the lite topics of a parent, the destination is a lane or broadcasts, or either of them has lanes.
     pub fn check_offset_copy<'a>(
         &self,
         source: &'a str,
         destination: &'a str,
     ) -> Result<OffsetCopy<'a>, Error> {
+        self.intervention(destination).check_not_broadcasting("copy the offsets")?;
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
         let is_lane =
             |name| self.replica.state().groups.get(name).is_some_and(|group| group.lane().is_some());

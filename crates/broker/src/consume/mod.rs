@@ -7,6 +7,7 @@
 //! | [`lite`] | subscriptions, offsets and expiry of lite topics |
 //! | [`filter`], [`filter_cache`] | subscription filters by tag or SQL92 expression, and a cache of them |
 //! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
+//! | [`interventions`] | whether an operator can skip a message, or deliver one again |
 //! | [`deploy`] | the rules for subscriptions that differ, lanes, rate limits and drained consumers |
 //! | `steward` | the leader's task that delivers what deployments and ended lanes leave |
 //! | [`locks`] | queue locks of orderly consumers |
@@ -21,6 +22,7 @@ pub(crate) mod broadcasters;
 pub mod deploy;
 pub mod filter;
 pub mod filter_cache;
+pub mod interventions;
 pub mod lite;
 pub mod locks;
 pub mod offsets;

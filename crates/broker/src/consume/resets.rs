@@ -1,4 +1,4 @@
-//! Changes of a group's consumer offsets by operators: resets, and copies of another group's offsets.
+//! Changes of a group's consumer offsets by operators: resets, skips of one message, and copies of another group's offsets.
 //!
 //! A reset works with and without running consumers. It becomes the committed offset at once. It also stays pending until a
 //! pull of the group has been redirected to the new offset (`PendingOffsets::apply_reset`); until then, offsets that running
@@ -7,18 +7,23 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use raftmq_message::RecordView;
+use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
+use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
 use crate::consume::offsets::{PendingOffsets, split_resets};
-use crate::consume::owed::{Retries, topics_of};
+use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, topics_of};
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
-use crate::consume::retry_queues::{Pair, is_retry_queue};
+use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic};
 use crate::error::Error;
-use crate::leader::{Entry, Leadership};
+use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
+use crate::produce::send::{FailedDelivery, MessageCopy};
 use crate::queue::queues::{QueueLookup, read_all};
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand,
@@ -33,17 +38,46 @@ const NOW_AGE_MAX_MS: i64 = 60_000;
 pub enum OffsetTarget {
     /// An offset, the same for all queues.
     Offset(i64),
-    /// The first message that was stored at this time or later, in ms since the epoch.
+    /// The first message that was stored at this time or later, in ms since the epoch. The group keeps its retries, including
+    /// the popped messages that wait for theirs.
     Time(i64),
+    /// A recent time from a tool that has no other way to say "now". It counts as the end if no later message is stored.
+    Now(i64),
     /// The end of each queue.
     End,
+}
+
+impl OffsetTarget {
+    /// Returns the target for a time from one of RocketMQ's tools.
+    pub fn of_tool(time_ms: i64, now_ms: i64) -> Self {
+        if time_ms >= now_ms - NOW_AGE_MAX_MS { Self::Now(time_ms) } else { Self::Time(time_ms) }
+    }
+}
+
+/// The directions in which a reset may move a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Movement {
+    Any,
+    /// A queue whose committed offset is not beyond the target is left alone, as RocketMQ's tools expect without `isForce`.
+    Unforced,
+    /// Nothing is skipped. A queue that is behind the target is reset to its own offset, because a running consumer may be
+    /// further than the broker knows, as after a recovery.
+    Rewind,
+}
+
+/// The effect of a reset on one queue.
+pub struct QueueMove {
+    pub offset: u64,
+    /// The messages in flight before `offset` that become retries.
+    pub retried: Vec<u64>,
 }
 
 impl From<OffsetTarget> for ChildPosition {
     fn from(target: OffsetTarget) -> Self {
         match target {
             OffsetTarget::Offset(offset) => Self::Offset(offset.try_into().unwrap_or(0)),
-            OffsetTarget::Time(timestamp_ms) => Self::Time(timestamp_ms),
+            OffsetTarget::Time(timestamp_ms) => Self::TimeOrFirstLease(timestamp_ms),
+            OffsetTarget::Now(timestamp_ms) => Self::Time(timestamp_ms),
             OffsetTarget::End => Self::END,
         }
     }
@@ -81,13 +115,25 @@ impl OffsetResetter {
         target: OffsetTarget,
         is_force: bool,
     ) -> Result<Vec<(u32, u64)>, Error> {
-        let offsets = self.reset_one_group(group, topic, queue_id, target, is_force).await?;
+        let movement = if is_force { Movement::Any } else { Movement::Unforced };
+        let offsets = self.reset_one_group(group, topic, queue_id, target, movement).await?;
         if is_force && queue_id.is_none() && self.skips_retries(topic, target) {
             for lane in self.owing_lanes(group) {
-                Box::pin(self.reset_one_group(&lane, topic, None, target, true)).await?;
+                Box::pin(self.reset_one_group(&lane, topic, None, target, movement)).await?;
             }
         }
         Ok(offsets)
+    }
+
+    /// Like [`Self::reset_group_offsets`], but skips no message and no retry.
+    pub async fn rewind_group_offsets(
+        &self,
+        group: &str,
+        topic: &Topic,
+        queue_id: Option<i32>,
+        target: OffsetTarget,
+    ) -> Result<Vec<(u32, u64)>, Error> {
+        self.reset_one_group(group, topic, queue_id, target, Movement::Rewind).await
     }
 
     /// Returns the ended lanes of a base group that may still hand messages back. These messages are part of its backlog.
@@ -107,7 +153,7 @@ impl OffsetResetter {
         topic: &Topic,
         queue_id: Option<i32>,
         target: OffsetTarget,
-        is_force: bool,
+        movement: Movement,
     ) -> Result<Vec<(u32, u64)>, Error> {
         // A reset to the end must skip every message acknowledged so far, so wait until they are all in their ConsumeQueues.
         self.replica.wait_until_visible().await;
@@ -119,7 +165,7 @@ impl OffsetResetter {
                 id..id + 1
             }
         };
-        let may_skip = is_force && queue_id.is_none();
+        let may_skip = movement == Movement::Any && queue_id.is_none();
         // Other groups need the lock, so the wait for the archive comes before it.
         if self.replica.archive().is_expected() {
             Box::pin(self.load_target(&topic.name, queues.clone(), target)).await?;
@@ -130,27 +176,120 @@ impl OffsetResetter {
         let lock = leadership.lock_copies().await;
         let mut resets = Vec::new();
         let mut new_offsets = Vec::new();
+        let mut retried = Vec::new();
         for queue_id in queues {
-            let mut offset = self.target_offset(&topic.name, queue_id, target)?;
+            let queue = PopQueue::new(group, &topic.name, queue_id);
+            let planned = self.plan_move(&queue, target, movement == Movement::Rewind)?;
+            let mut offset = planned.offset;
             let committed = self.offsets.get(group, &topic.name, queue_id);
-            match committed.filter(|committed| !is_force && *committed <= offset) {
+            match committed.filter(|committed| movement == Movement::Unforced && *committed <= offset) {
                 Some(committed) => offset = committed,
                 None => {
                     let group = group.to_owned();
                     let topic = topic.name.clone();
                     resets.push(OffsetCommit { group, topic, queue_id, offset });
+                    retried.push((queue, planned.retried));
                 }
             }
             new_offsets.push((queue_id, offset));
         }
         tracing::info!(group, topic = topic.name, ?target, queues = resets.len(), "consumer offsets reset");
         self.offsets.check_offset_limit(&resets)?;
+        for (queue, offsets) in retried {
+            Box::pin(self.copy_to_retries(&lock, &queue, &offsets)).await?;
+        }
         self.reset_offsets(&lock, group, resets).await?;
         if may_skip && self.skips_retries(topic, target) {
             let resets = Box::pin(self.retries.skip(&lock, Pair { group, topic: &topic.name })).await?;
             self.reset_offsets(&lock, group, resets).await?;
         }
         Ok(new_offsets)
+    }
+
+    /// Returns the first offset that a group has neither consumed nor popped, by its latest commit.
+    fn cursor(&self, PopQueue { group, topic, queue_id }: &PopQueue) -> Option<u64> {
+        let leases = self.replica.state().pops.get(group, topic, *queue_id);
+        leases.map(|leases| leases.next).or_else(|| self.offsets.get(group, topic, *queue_id))
+    }
+
+    /// Returns the effect of a reset on a queue. A popped message stays in flight while it waits for its retry, so a rewind and
+    /// a reset to a time keep such messages.
+    ///
+    /// # Errors
+    /// The queue cannot be read, or does not have the offset.
+    pub fn plan_move(
+        &self,
+        queue: &PopQueue,
+        target: OffsetTarget,
+        is_rewind: bool,
+    ) -> Result<QueueMove, Error> {
+        let PopQueue { group, topic, queue_id } = queue;
+        let mut offset = self.target_offset(topic, *queue_id, target)?;
+        let first = self.queues.offset_bounds(topic, *queue_id).0;
+        if is_rewind {
+            offset = offset.min(self.cursor(queue).unwrap_or(0).max(first));
+        }
+        let keeps_leases = is_rewind || matches!(target, OffsetTarget::Time(_));
+        let Some(leases) = self.replica.state().pops.get(group, topic, *queue_id).filter(|_| keeps_leases)
+        else {
+            return Ok(QueueMove { offset, retried: Vec::new() });
+        };
+        let mut earlier =
+            leases.messages_from(first).map(|(leased, _)| leased).take_while(|leased| *leased < offset);
+        if !leases.is_orderly && !self.replica.is_light_queue(topic) {
+            return Ok(QueueMove { offset, retried: earlier.collect() });
+        }
+        // These messages have to stay in their queue. That is possible unless the reset passes later ones.
+        let first_lease = earlier.next().filter(|_| offset <= leases.next);
+        Ok(QueueMove { offset: first_lease.unwrap_or(offset), retried: Vec::new() })
+    }
+
+    /// Makes retries of messages in flight. The copies are stored before the reset ends the leases, so a failure in between
+    /// only repeats messages.
+    async fn copy_to_retries(
+        &self,
+        lock: &CopyLock<'_>,
+        queue: &PopQueue,
+        mut offsets: &[u64],
+    ) -> Result<(), Error> {
+        let group = &queue.group;
+        while !offsets.is_empty() {
+            let target = self.retries.queue_for(Pair { group, topic: popped_topic(group, &queue.topic) });
+            let choose = move |_: &Retries, _: &Replica, _: &RecordView<'_>| Choice::Copy(target.clone());
+            let next = offsets.iter().copied().take(MESSAGES_PER_ENTRY_MAX).collect();
+            let copies = Redelivery::prepare(&self.retries, queue, next, group, choose).await?;
+            offsets = &offsets[copies.done.len()..];
+            copies.open_queues(&self.retries, group).await?;
+            copies.write(lock, &self.replica, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes a dead letter of a message and moves its group past it, in one entry. Returns false if the group has moved since
+    /// the skip was planned.
+    pub(crate) async fn skip_message(&self, skip: OffsetSkip) -> Result<bool, Error> {
+        let mut leadership = Leadership::current(&self.replica)?;
+        let planned = skip.clone();
+        let copy = self.retries.read(move |retries| dead_letter_of(retries, &planned)).await?;
+        let OffsetSkip { queue: PopQueue { group, topic, queue_id }, committed, offset } = skip;
+        let lock = leadership.lock_copies().await;
+        let state = self.replica.state();
+        let is_deleted = !state.groups.has(&group) && !self.replica.is_device_group(&group);
+        if is_deleted
+            || self.offsets.get(&group, &topic, queue_id) != committed
+            || state.pops.get(&group, &topic, queue_id).is_some()
+        {
+            return Ok(false);
+        }
+        let resets = [OffsetCommit { group: group.clone(), topic, queue_id, offset: offset + 1 }];
+        self.offsets.check_offset_limit(&resets)?;
+        self.retries.open(&group, &copy.topic, copy.queue_id).await?;
+        let entry =
+            MessageEntry { records: copy.record, count: 1, change: Some(self.reset_change(&resets)?) };
+        lock.write(Entry::Messages(entry)).in_time().await?;
+        self.replica.wait_until_visible().await;
+        self.announce_resets(&lock, &group, &resets).await?;
+        Ok(true)
     }
 
     /// Loads the pieces of the archive that [`Self::target_offset`] reads.
@@ -160,7 +299,7 @@ impl OffsetResetter {
         queue_ids: Range<u32>,
         target: OffsetTarget,
     ) -> Result<(), Error> {
-        let OffsetTarget::Time(time_ms) = target else { return Ok(()) };
+        let (OffsetTarget::Time(time_ms) | OffsetTarget::Now(time_ms)) = target else { return Ok(()) };
         let queues = self.queues.clone();
         let topic = topic.to_owned();
         let search = move |_: &Replica| {
@@ -171,15 +310,14 @@ impl OffsetResetter {
 
     /// Returns true if a reset of all queues to `target` skips the whole backlog, and so the retries too.
     pub fn skips_retries(&self, topic: &Topic, target: OffsetTarget) -> bool {
-        let now_ms = self.replica.group().clock().now_ms();
         let is_end = |queue_id| {
             let end = self.queues.offset_bounds(&topic.name, queue_id).1;
             self.target_offset(&topic.name, queue_id, target).is_ok_and(|offset| offset >= end)
         };
         match target {
             OffsetTarget::End => true,
-            OffsetTarget::Time(ms) => ms >= now_ms - NOW_AGE_MAX_MS && (0..topic.read_queues).all(is_end),
-            OffsetTarget::Offset(_) => false,
+            OffsetTarget::Now(_) => (0..topic.read_queues).all(is_end),
+            OffsetTarget::Time(_) | OffsetTarget::Offset(_) => false,
         }
     }
 
@@ -191,7 +329,7 @@ impl OffsetResetter {
         let (min, max) = self.queues.offset_bounds(topic, queue_id);
         match target {
             OffsetTarget::End => Ok(max),
-            OffsetTarget::Time(timestamp_ms) => {
+            OffsetTarget::Time(timestamp_ms) | OffsetTarget::Now(timestamp_ms) => {
                 self.queues.offset_at_time(topic, queue_id, timestamp_ms, Boundary::Lower)
             }
             OffsetTarget::Offset(requested) => {
@@ -266,9 +404,8 @@ impl OffsetResetter {
     /// Returns the command that removes the deferred messages which a reset skips, or which consumers read again after it.
     fn obsolete_deferrals(&self, reset: &OffsetCommit) -> Option<DeferredCommand> {
         let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
-        let state = self.replica.state();
-        state.deferred.get(&reset.group, &reset.topic, reset.queue_id)?;
-        let from = state.pops.cursor(&queue).unwrap_or(0).min(reset.offset);
+        self.replica.state().deferred.get(&reset.group, &reset.topic, reset.queue_id)?;
+        let from = self.cursor(&queue).unwrap_or(0).min(reset.offset);
         Some(DeferredCommand::RemoveRange { queue, offsets: from..u64::MAX })
     }
 
@@ -280,22 +417,59 @@ impl OffsetResetter {
         resets: Vec<OffsetCommit>,
     ) -> Result<(), Error> {
         for batch in split_resets(resets.into_iter()) {
-            let mut change = Change::new::<Offsets>(&OffsetCommand::Reset(batch.clone()))?;
-            if self.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {
-                change = change.with_command::<ResetFloors>(&FloorCommand::Set(batch.clone()))?;
-            }
-            for command in batch.iter().filter_map(|reset| self.obsolete_deferrals(reset)) {
-                change = change.with_command::<Deferred>(&command)?;
-            }
+            let change = self.reset_change(&batch)?;
             leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
-            self.offsets.discard(&batch);
-            batch.iter().for_each(|reset| self.offsets.readers.record_reset(group, &reset.topic));
-            self.retries.forget_void_leases(leadership, group).await?;
-            let reset = batch.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str()));
-            let reset = reset.collect();
-            self.pulls.offsets_reset(&reset);
-            reset.iter().for_each(|(_, topic)| self.pops.wake(topic));
+            self.announce_resets(leadership, group, &batch).await?;
         }
         Ok(())
     }
+
+    fn reset_change(&self, resets: &[OffsetCommit]) -> Result<Change, Error> {
+        let mut change = Change::new::<Offsets>(&OffsetCommand::Reset(resets.to_vec()))?;
+        if self.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {
+            change = change.with_command::<ResetFloors>(&FloorCommand::Set(resets.to_vec()))?;
+        }
+        for command in resets.iter().filter_map(|reset| self.obsolete_deferrals(reset)) {
+            change = change.with_command::<Deferred>(&command)?;
+        }
+        Ok(change)
+    }
+
+    /// Ends the commits and leases that stored resets have outdated, and wakes the waiting consumers.
+    async fn announce_resets(
+        &self,
+        leadership: &Leadership,
+        group: &str,
+        resets: &[OffsetCommit],
+    ) -> Result<(), Error> {
+        self.offsets.discard(resets);
+        resets.iter().for_each(|reset| self.offsets.readers.record_reset(group, &reset.topic));
+        self.retries.forget_void_leases(leadership, group).await?;
+        let reset = resets.iter().map(|reset| (reset.group.as_str(), reset.topic.as_str())).collect();
+        self.pulls.offsets_reset(&reset);
+        reset.iter().for_each(|(_, topic)| self.pops.wake(topic));
+        Ok(())
+    }
+}
+
+/// Encodes the dead letter of a skipped message. The skip counts as an attempt. May block on the disk.
+fn dead_letter_of(
+    retries: &Retries,
+    OffsetSkip { queue, offset, .. }: &OffsetSkip,
+) -> Result<MessageCopy, Error> {
+    let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
+    let slice = reader.message_at(*offset).map_err(|error| Error::Store(error.to_string()))?;
+    let copy = slice.as_ref().and_then(|slice| {
+        let record = RecordView::parse(slice).ok()?;
+        let earlier = FailedDelivery::of_retry(&queue.group, &record);
+        let delivery = FailedDelivery { attempts: earlier.attempts.saturating_add(1), ..earlier };
+        retries.encoder.copy_failed(&delivery, dlq_topic(&queue.group), &record)
+    });
+    copy.ok_or_else(|| {
+        Error::ChangeRejected(
+            "cannot skip the message, because it has expired or is too large for a dead letter: to pass it \
+             without a dead letter, use `raftmq offset reset`"
+                .to_owned(),
+        )
+    })
 }

@@ -4,10 +4,12 @@ use raftmq_message::topic::{TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC};
 
 use crate::cluster::{MemberRole, SetMember};
 use crate::groups::{Reset, ResetOffsets};
+use crate::interventions::{RedeliverMessage, SkipMessage};
 use crate::layout::{AddBroker, DecommissionNode, Rebalance, ResizeTopic, RetireBroker, SpreadTopic};
 use crate::leases::{EndLease, LeaseEnd, RequestMode};
 use crate::messages::{GetMessage, Message, MessageDetails, ResendMessage, Resent, SearchMessages};
 use crate::operations::Request;
+use crate::page::Done;
 use crate::pending::{CancelDelayed, EndTransaction, TransactionEnd};
 use crate::settings::{
     ChangeSetting, PreviewSetting, REMOVED_ATTRIBUTE, TOPIC_RESERVE_TIME, TOPIC_RETENTION,
@@ -169,6 +171,8 @@ impl Request {
             Self::ResendMessage(ResendMessage { topic, broker, queue, offset }) => {
                 tr!("effect-send-copy-of-message-to", broker, queue, offset, topic)
             }
+            Self::RedeliverMessage(again) if !again.preview => redelivery_effect(again),
+            Self::SkipMessage(skip) if !skip.preview => skip_effect(skip),
             Self::CancelDelayed(CancelDelayed { topic, id: Some(id), .. }) => {
                 tr!("effect-cancel-delayed-message-of-topic", id, topic)
             }
@@ -267,6 +271,18 @@ impl Request {
                     LeaseEnd::Acknowledge => tr!("effect-message-is-acknowledged", position),
                 }
             }
+            Self::RedeliverMessage(again) if again.preview => {
+                tr!("effect-preview-of", effect = redelivery_effect(again))
+            }
+            Self::SkipMessage(skip) if skip.preview => tr!("effect-preview-of", effect = skip_effect(skip)),
+            Self::RedeliverMessage(RedeliverMessage { group, queue, offset, .. }) => {
+                let position = format!("{brokers}/{queue}/{offset}");
+                tr!("effect-message-is-delivered-again", position, group)
+            }
+            Self::SkipMessage(SkipMessage { group, queue, offset, .. }) => {
+                let position = format!("{brokers}/{queue}/{offset}");
+                tr!("effect-message-is-skipped", position, group)
+            }
             Self::EndTransaction(end) => {
                 let position = format!("{brokers}/{}", end.offset);
                 match end.end {
@@ -325,6 +341,8 @@ impl Request {
     pub fn message_preview(&self) -> Option<Self> {
         Some(match self.clone() {
             Self::ResendMessage(ResendMessage { topic, broker, queue, offset })
+            | Self::RedeliverMessage(RedeliverMessage { topic, broker, queue, offset, .. })
+            | Self::SkipMessage(SkipMessage { topic, broker, queue, offset, .. })
             | Self::EndLease(EndLease { topic, broker, queue, offset, .. }) => {
                 GetMessage { topic, broker, queue, offset }.into()
             }
@@ -347,6 +365,21 @@ impl Request {
         let mut found: Vec<Message> = serde_json::from_value(answer["items"].clone()).unwrap_or_default();
         found.retain(|message| message.is_waiting && Some(&message.id) == cancel.id.as_ref());
         found
+    }
+
+    /// Returns the query that checks an action on one message, and that fails as the action would.
+    pub fn dry_run(&self) -> Option<Self> {
+        Some(match self.clone() {
+            Self::RedeliverMessage(again) => RedeliverMessage { preview: true, ..again }.into(),
+            Self::SkipMessage(skip) => SkipMessage { preview: true, ..skip }.into(),
+            _ => return None,
+        })
+    }
+
+    /// Returns the sentences that an answer has besides [`Self::outcome`].
+    pub fn consequences<'a>(&self, done: &'a Done) -> Option<&'a str> {
+        let rest = done.message.strip_prefix(&self.outcome(&done.brokers.join(", ")))?;
+        Some(rest.trim_start()).filter(|rest| !rest.is_empty())
     }
 
     /// Returns the query for the plan of an action, if the action changes the layout.
@@ -388,6 +421,8 @@ impl Request {
             Self::CancelDelayed(_)
             | Self::TakeOverArchive(_)
             | Self::RetireBroker(_)
+            | Self::RedeliverMessage(_)
+            | Self::SkipMessage(_)
             | Self::ResendMessage(_) => true,
             Self::ChangeSetting(change) => gives_up_unarchived(change),
             Self::ResendDeadLetters(resend) => resend.all,
@@ -398,12 +433,16 @@ impl Request {
 }
 
 impl Reset {
-    /// Says how many messages a reset repeats and skips.
+    /// Says how many messages a reset repeats and skips, and names the retries among them.
     pub fn summary(&self) -> String {
+        let retries = self.skipped_retries.filter(|count| *count > 0);
+        let retries =
+            retries.map(|count| tr!("effect-this-includes-retries", messages = counted(count, "message")));
         tr!(
             "effect-consumer-group-gets-again-and",
             repeated = counted(self.repeated, "message"),
-            skipped = counted(self.skipped, "message")
+            skipped = counted(self.skipped, "message"),
+            retries = retries.unwrap_or_default()
         )
     }
 }
@@ -476,7 +515,20 @@ fn lease_effect(EndLease { group, topic, broker, queue, offset, end }: &EndLease
     }
 }
 
-fn reset_effect(ResetOffsets { group, topic, to, broker, queue, lite_topic, .. }: &ResetOffsets) -> String {
+fn skip_effect(SkipMessage { topic, broker, queue, offset, group, .. }: &SkipMessage) -> String {
+    let position = format!("{broker}/{queue}/{offset}");
+    tr!("effect-skip-message-for-consumer-group", position, topic, group)
+}
+
+fn redelivery_effect(
+    RedeliverMessage { topic, broker, queue, offset, group, .. }: &RedeliverMessage,
+) -> String {
+    let position = format!("{broker}/{queue}/{offset}");
+    tr!("effect-deliver-message-to-consumer-group", position, topic, group)
+}
+
+fn reset_effect(reset: &ResetOffsets) -> String {
+    let ResetOffsets { group, topic, to, broker, queue, lite_topic, rewind_only, .. } = reset;
     let place = match (lite_topic, queue) {
         (Some(name), _) => tr!("effect-lite-topic-of-topic", name, topic),
         (None, Some(queue)) => tr!("effect-queue-of-topic", queue, topic),
@@ -484,11 +536,12 @@ fn reset_effect(ResetOffsets { group, topic, to, broker, queue, lite_topic, .. }
     };
     let position = match to.as_str() {
         "first" => tr!("effect-first-message"),
-        "last" if queue.is_some() || lite_topic.is_some() => tr!("effect-end"),
-        "last" => tr!("effect-end-and-drop-its-retries"),
+        "last" | "now" if queue.is_some() || lite_topic.is_some() || *rewind_only => tr!("effect-end"),
+        "last" | "now" => tr!("effect-end-and-drop-its-retries"),
         position => position.to_owned(),
     };
-    tr!("effect-move-offsets-of-consumer-group", group, place, on_broker = on(broker), position)
+    let limit = rewind_only.then(|| tr!("effect-no-offset-moves-forwards")).unwrap_or_default();
+    tr!("effect-move-offsets-of-consumer-group", group, place, on_broker = on(broker), position, limit)
 }
 
 fn gives_up_unarchived(change: &ChangeSetting) -> bool {

@@ -165,6 +165,10 @@ pub struct ResetOffsets {
     #[arg(long, value_name = "NAME")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite_topic: Option<String>,
+    /// Never move an offset forwards, so that no message and no retry is skipped
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rewind_only: bool,
     /// Only show what would change
     #[arg(long)]
     #[serde(default)]
@@ -177,7 +181,7 @@ pub struct ResetOffsets {
 pub struct CopyOffsets {
     /// The consumer group whose offsets are copied
     pub source: String,
-    /// The consumer group that gets the offsets. It is created if necessary
+    /// The consumer group that gets the offsets. It is created if necessary, which needs the permission Create
     pub group: String,
     /// Only this topic
     #[arg(long)]
@@ -376,6 +380,8 @@ pub struct Reset {
     pub repeated: u64,
     /// The number of unconsumed messages that the consumer group never gets.
     pub skipped: u64,
+    /// The part of `skipped` that is in flight or waits for a retry; null if a broker group runs an earlier release.
+    pub skipped_retries: Option<u64>,
     pub queues: Vec<QueueReset>,
 }
 

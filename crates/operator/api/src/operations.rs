@@ -14,6 +14,7 @@ use crate::archive::*;
 use crate::clients::*;
 use crate::cluster::*;
 use crate::groups::*;
+use crate::interventions::*;
 use crate::layout::*;
 use crate::leases::*;
 use crate::lite_topics::*;
@@ -146,6 +147,8 @@ operations! {
     SendMessage: POST "/topics/{topic}/messages", Permission::Topic(&[Action::Pub]) => Sent;
     GetMessage: GET "/topics/{topic}/messages/{broker}/{queue}/{offset}", READ_TOPIC => MessageDetails;
     ResendMessage: POST "/topics/{topic}/messages/{broker}/{queue}/{offset}/resend", READ_TOPIC => Sent;
+    RedeliverMessage: POST "/topics/{topic}/messages/{broker}/{queue}/{offset}/redeliver", UPDATE_GROUP => Done;
+    SkipMessage: POST "/topics/{topic}/messages/{broker}/{queue}/{offset}/skip", UPDATE_GROUP => Done;
     SearchMessages: GET "/messages", Permission::ReadableTopics => Page<Message>;
     ListGroups: GET "/groups", VIEW => Page<GroupSummary>;
     CreateGroup: POST "/groups", Permission::Group(&[Action::Create]) => Done;

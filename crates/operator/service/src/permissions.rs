@@ -156,6 +156,10 @@ impl Caller {
                     .flatten()
                     .map(|group| Need::group(group, actions));
                 groups.try_for_each(require)?;
+                // These copy the message to a topic that the caller may be able to read.
+                if matches!(request, Request::SkipMessage(_) | Request::RedeliverMessage(_)) {
+                    require_named_topic(topic, Actions::of(Permission::READ))?;
+                }
                 named("topic").map_or(Ok(()), |topic| require_named_topic(topic, actions))
             }
         }

@@ -86,7 +86,10 @@ async fn confirm_or_execute(
             return Err(ProblemKind::Invalid.with(tr!("ui-no-dead-letter-is-selected")));
         }
         Request::ResendDeadLetters(resend) if !resend.all => Box::pin(dead_letters(visit, resend)).await,
-        _ if let Some(query) = action.message_preview() => Box::pin(messages(visit, &action, query)).await,
+        _ if let Some(query) = action.message_preview() => {
+            let consequences = Box::pin(consequences(visit, &action)).await?;
+            html! { (consequences) (Box::pin(messages(visit, &action, query)).await) }
+        }
         Request::AddBroker(_)
         | Request::RetireBroker(_)
         | Request::ResizeTopic(_)
@@ -124,6 +127,13 @@ async fn confirm_or_execute(
         (confirmation(visit, &action, tr!("ui-confirm")))
     };
     Ok(page(Some(visit), None, &View::new(Section::None, tr!("ui-please-confirm"), content)))
+}
+
+/// Shows the further consequences of an action that has a dry run, and fails if the action would.
+async fn consequences(visit: &mut Visit, action: &Request) -> Result<Markup, Problem> {
+    let Some(dry_run) = action.dry_run() else { return Ok(html! {}) };
+    let done: Done = split_answer(&visit.execute(dry_run.clone()).await?)?.0;
+    Ok(html! { @if let Some(text) = dry_run.consequences(&done) { p.notice.warning { (text) } } })
 }
 
 /// Shows the messages that an action concerns, if the user may read them.

@@ -45,7 +45,7 @@ impl Visit {
             }
             @if let Some(message) = &finding.message {
                 (self.link(tr!("ui-show-message"), name, message.clone()))
-                @if finding.severity != Severity::Info || page_group.is_some() { (self.skip_button(name, message)) }
+                @if finding.severity != Severity::Info || page_group.is_some() { (self.button(tr!("ui-skip-message"), "", SkipMessage::new(name, message.clone()))) }
             }
             @if let Some(group) = &finding.group {
                 (self.link(tr!("ui-open"), group, GetGroup { group: group.clone() }))
@@ -53,21 +53,6 @@ impl Visit {
                 (self.link(tr!("ui-open"), broker, GetBroker { broker: broker.clone() }))
             }
         }
-    }
-
-    /// The confirmation says how many messages the reset skips.
-    fn skip_button(&self, group: &str, message: &GetMessage) -> Markup {
-        let GetMessage { topic, broker, queue, offset } = message.clone();
-        let to = (offset + 1).to_string();
-        let reset = ResetOffsets {
-            group: group.to_owned(),
-            topic,
-            to,
-            broker: Some(broker),
-            queue: Some(queue),
-            ..Default::default()
-        };
-        self.button(tr!("ui-skip-message"), "", reset)
     }
 }
 

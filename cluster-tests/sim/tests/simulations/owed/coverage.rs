@@ -18,6 +18,8 @@ const REASONS: &[(&str, &str)] = &[
     ("ForgetStopped", "the model has no broadcasting consumers"),
     ("CancelDelayed", "it proposes the recalls that producers make here"),
     ("ResendMessage", "it only sends a new message, as producers do here"),
+    ("SkipMessage", "it writes a dead letter with the end of a lease or with a reset, which have generators"),
+    ("RedeliverMessage", "it stores the copy that ResendDeadLetters stores here"),
     ("ImportUsers CopyUsers", "they only store users"),
     ("TakeOverArchive", "it only lets a restored group delete objects that have expired"),
     ("FinishUpgrade", "these members all run one release"),

@@ -35,6 +35,9 @@ pub enum ChildPosition {
     Back(u64),
     /// The first message that was stored at this time or later, in ms since the epoch.
     Time(i64),
+    /// Like [`Self::Time`], but stops at an earlier message in flight, which may wait for its retry. A move that passes
+    /// messages which were never popped does not stop.
+    TimeOrFirstLease(i64),
 }
 
 impl ChildPosition {
@@ -42,14 +45,16 @@ impl ChildPosition {
     pub const END: Self = Self::Offset(u64::MAX);
 
     /// May block on the disk.
-    pub fn offset_in(
-        self,
-        ChildBacklog { child, committed, .. }: &ChildBacklog<'_>,
-    ) -> Result<u64, StoreError> {
+    pub fn offset_in(self, backlog: &ChildBacklog<'_>) -> Result<u64, StoreError> {
+        let ChildBacklog { child, committed, next, .. } = backlog;
         let offset = match self {
             Self::Offset(offset) => offset,
             Self::Back(count) => committed.unwrap_or(child.offsets().end).saturating_sub(count),
             Self::Time(timestamp_ms) => child.offset_at_time(timestamp_ms)?,
+            Self::TimeOrFirstLease(timestamp_ms) => match child.offset_at_time(timestamp_ms)? {
+                offset if offset <= *next => offset.min(backlog.oldest_offset()),
+                offset => offset,
+            },
         };
         Ok(child.unexpired_from(offset, true)?)
     }

@@ -1,4 +1,4 @@
-//! Encodes the copy with which an operator gives a dead letter back to its consumer group.
+//! Encodes the copy with which an operator gives a dead letter, or any other stored message, to one consumer group again.
 //!
 //! Consumers of lite topics and light queues read no retries, so their copy enters the child again. It is stored in the
 //! queue [`RESEND_QUEUE_ID`] of the original's topic and names its consumer group, and all other readers pass over it.
@@ -6,7 +6,7 @@
 use raftmq_message::RecordView;
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag::{IN_LIGHT_QUEUES, IN_LITE_TOPIC};
-use raftmq_message::topic::retry_topic;
+use raftmq_message::topic::{dlq_topic, retry_topic};
 use raftmq_raft::FeatureLevel;
 
 use super::dead_letter::existing_group;
@@ -98,7 +98,8 @@ fn light_queue_read_by<'a>(
 }
 
 /// Appends a copy of a dead letter, which the consumers of `group` get at once and with a new count of retries. The copy
-/// names the dead letter in [`names::RESENT_FROM`], and has a unique key by which the index finds it.
+/// names the dead letter in [`names::RESENT_FROM`], and has a unique key by which the index finds it. Any other message is
+/// named by its id instead of its position, so that it never counts as a resent dead letter.
 pub(super) fn encode_resend(
     settings: &SendSettings,
     replica: &Replica,
@@ -108,10 +109,13 @@ pub(super) fn encode_resend(
 ) -> Result<EncodedSend, SendError> {
     let consumer_group = existing_group(replica.state(), group)?;
     let destination = Destination::of(replica, &consumer_group, dead_letter)?;
-    let position = dead_letter.physical_offset().to_string();
     let id = origin_message_id(dead_letter);
+    let source = match dead_letter.topic() == dlq_topic(group) {
+        true => dead_letter.physical_offset().to_string(),
+        false => id.to_string(),
+    };
     let unique_key = dead_letter.property(names::UNIQ_KEY).unwrap_or(&id);
-    let mut added = vec![(names::RESENT_FROM, &*position), (names::UNIQ_KEY, unique_key)];
+    let mut added = vec![(names::RESENT_FROM, &*source), (names::UNIQ_KEY, unique_key)];
     let mut parts = copied_parts(dead_letter, settings.store_host);
     parts.reconsume_times = 0;
     match destination {

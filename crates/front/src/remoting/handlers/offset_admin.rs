@@ -25,7 +25,8 @@ pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> H
         let remark = format!("Group {} does not exist", header.group);
         return Err(Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
     }
-    let (queue_id, target) = reset_target(&header);
+    context.broker.intervention(&header.group).check_not_broadcasting("reset the offsets")?;
+    let (queue_id, target) = reset_target(&header, context.replica.group().clock().now_ms());
     if let Some(group) = group.filter(|group| is_bound(&context.replica, &group.name, &topic.name)) {
         if queue_id.is_some() {
             let remedy = "leave out the queue, or use `raftmq offset reset --lite-topic`";
@@ -48,12 +49,12 @@ pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> H
 }
 
 /// Returns the id of the queue to reset (`None` for all queues), and where to reset it to.
-fn reset_target(header: &ResetOffsetHeader) -> (Option<i32>, OffsetTarget) {
+fn reset_target(header: &ResetOffsetHeader, now_ms: i64) -> (Option<i32>, OffsetTarget) {
     let queue_id = (header.queue_id >= 0).then_some(header.queue_id);
     let target = match (queue_id, header.offset, header.timestamp) {
         (Some(_), offset, _) if offset != -1 => OffsetTarget::Offset(offset),
         (_, _, ..0) => OffsetTarget::End,
-        (_, _, timestamp_ms) => OffsetTarget::Time(timestamp_ms),
+        (_, _, timestamp_ms) => OffsetTarget::of_tool(timestamp_ms, now_ms),
     };
     (queue_id, target)
 }

@@ -35,6 +35,8 @@ impl LocalMember {
             Request::ForgetStopped(old) => json_of(self.forget_stopped(&old.group).await),
             Request::DiscardDeferred(old) => json_of(self.discard_deferred(&old).await),
             Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
+            Request::SkipMessage(skip) => json_of(Box::pin(self.skip_message(skip)).await),
+            Request::RedeliverMessage(again) => json_of(Box::pin(self.redeliver_message(again)).await),
             Request::SetRequestMode(set) => json_of(self.set_request_mode(&set).await),
             Request::CancelDelayed(cancel) => json_of(self.cancel_delayed(cancel).await),
             Request::EndLease(end) => json_of(self.end_lease(end).await),

@@ -52,6 +52,14 @@ fn resent_from(record: &RecordView<'_>) -> Option<u64> {
     record.property(names::RESENT_FROM).filter(|_| is_copy)?.parse().ok()
 }
 
+pub(super) fn problem_of_resend(error: SendError) -> Problem {
+    match error {
+        SendError::Refused(error) => problem_of(error),
+        SendError::Missing(_) => ProblemKind::NotFound
+            .with("the consumer group has no settings on this broker group, or was deleted just now"),
+    }
+}
+
 impl LocalMember {
     pub(super) fn list_dead_letters(&self, list: &ListDeadLetters) -> Result<Page<Message>, Problem> {
         let topic = dlq_topic(&list.group);
@@ -201,17 +209,28 @@ impl LocalMember {
             .then(|| record.store_timestamp_ms())
     }
 
-    pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<ResentPart, Problem> {
-        let group = self.existing_group(&resend.group)?;
-        let broker = self.broker();
+    pub(super) fn check_resends_are_stored(&self) -> Result<(), Problem> {
         if self.state().handover.change().is_some() {
-            let reason = "cannot resend dead letters now, because this broker group is being retired and its dead \
-                 letters are moving to other broker groups: resend them when the retirement has finished";
+            let reason = "cannot resend now, because this broker group is being retired and its dead letters are \
+                 moving to other broker groups: resend dead letters when the retirement has finished";
             return Err(ProblemKind::Refused.with(reason));
         }
+        Ok(())
+    }
+
+    /// Creates the topic in which a consumer group gets resent messages, unless it reads lite topics.
+    pub(super) async fn open_retry_topic(&self, group: &str) -> Result<(), Problem> {
+        let group = self.existing_group(group)?;
+        self.check_resends_are_stored()?;
         if group.lite().is_none() {
-            broker.consumer_groups().create_retry_topic(&group.name).await.map_err(problem_of)?;
+            self.broker().consumer_groups().create_retry_topic(&group.name).await.map_err(problem_of)?;
         }
+        Ok(())
+    }
+
+    pub(super) async fn resend_dead_letters(&self, resend: ResendDeadLetters) -> Result<ResentPart, Problem> {
+        self.open_retry_topic(&resend.group).await?;
+        let broker = self.broker();
         // An action has to find the copies of all earlier ones in the index.
         let _turn = self.lasting.resend_lock.lock().await;
         if !broker.replica().wait_until_visible().await {
@@ -294,13 +313,7 @@ impl LocalMember {
             copies.entries.push(Default::default());
         }
         let Some((records, count)) = copies.entries.last_mut() else { return Ok(()) };
-        self.broker().send_encoder().resend(&resend.group, &record, records).map_err(
-            |error| match error {
-                SendError::Refused(error) => problem_of(error),
-                SendError::Missing(_) => ProblemKind::NotFound
-                    .with("the consumer group was deleted while its dead letters were being resent"),
-            },
-        )?;
+        self.broker().send_encoder().resend(&resend.group, &record, records).map_err(problem_of_resend)?;
         *count += 1;
         copies.bytes += slice.len();
         copies.report.resent += 1;

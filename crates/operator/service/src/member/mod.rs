@@ -7,6 +7,7 @@
 //! | `topics`, `groups`, `clients`, `users` | lists, details and changes |
 //! | `backlog`, `offsets` | unconsumed messages; resets |
 //! | `messages`, `message_details`, `dead_letters`, `timeline`, `traces` | stored messages |
+//! | `interventions` | skips one message for a consumer group, or delivers one to it again |
 //! | `leases` | popped messages in flight, and request modes |
 //! | `lite_topics` | lite topics and light queues |
 //! | `pending`, `content`, `waiting` | delayed messages and transactions; their tags, keys and bodies; whether they still wait |
@@ -30,6 +31,7 @@ mod dead_letters;
 mod deploying;
 mod groups;
 mod handover;
+mod interventions;
 mod journal;
 mod layout;
 mod leases;
@@ -149,6 +151,8 @@ impl LocalMember {
             Request::ListGroups(list) => json_of(self.list_groups(&list)),
             Request::GetGroup(get) => json_of(self.group(&get.group)),
             Request::ResetOffsets(reset) => json_of(self.preview_reset(&reset)),
+            Request::SkipMessage(skip) => json_of(self.preview_skip(&skip)),
+            Request::RedeliverMessage(again) => json_of(self.preview_redelivery(&again)),
             Request::ListDeadLetters(list) => json_of(self.list_dead_letters(&list)),
             Request::ListInFlight(list) => json_of(self.list_in_flight(&list)),
             Request::ListRetries(list) => json_of(self.list_retries(list)),

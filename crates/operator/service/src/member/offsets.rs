@@ -4,10 +4,11 @@ use raftmq_api::time::Position;
 use raftmq_api::*;
 use raftmq_broker::consume::lite::ChildPosition;
 use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs, is_bound, light_backlog};
-use raftmq_broker::consume::resets::OffsetTarget;
-use raftmq_broker::consume::retry_queues::Pair;
+use raftmq_broker::consume::resets::{OffsetTarget, QueueMove};
+use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue};
 use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::queues::read_all;
+use raftmq_broker::state::PopQueue;
 use raftmq_store::StoreError;
 
 use super::lite_topics::LISTED_CHILDREN_MAX;
@@ -56,7 +57,7 @@ impl LocalMember {
         });
         let named = named.transpose()?.map(|child| ChildBacklog::new(replica, lite, child));
         let all = named.is_none().then(|| child_backlogs(replica, lite)).into_iter().flatten();
-        self.preview_in_children(all.chain(named), position)
+        self.preview_in_children(all.chain(named), position, reset.rewind_only)
     }
 
     /// Returns the effect of moving a consumer group in lite topics, or in a light queue.
@@ -64,15 +65,19 @@ impl LocalMember {
         &self,
         backlogs: impl Iterator<Item = Result<ChildBacklog<'a>, StoreError>>,
         position: ChildPosition,
+        is_rewind: bool,
     ) -> Result<Reset, Problem> {
         let mut effect = Reset::default();
+        let mut retries = 0;
         for backlog in backlogs {
             let backlog = backlog.map_err(unreadable)?;
-            let after = position.offset_in(&backlog).map_err(unreadable)?;
+            let limit = if is_rewind { backlog.oldest_offset() } else { u64::MAX };
+            let after = position.offset_in(&backlog).map_err(unreadable)?.min(limit);
             let lag_after = backlog.child.offsets().end.saturating_sub(after);
             let skipped = backlog.lag_below(after);
             effect.repeated += lag_after.saturating_sub(backlog.lag() - skipped);
             effect.skipped += skipped;
+            retries += backlog.lag_below(after.min(backlog.next));
             if effect.queues.len() < LISTED_CHILDREN_MAX {
                 effect.queues.push(QueueReset {
                     broker: self.name().to_owned(),
@@ -84,7 +89,7 @@ impl LocalMember {
                 });
             }
         }
-        Ok(effect)
+        Ok(Reset { skipped_retries: Some(retries), ..effect })
     }
 
     async fn reset_lite_topics(&self, reset: ResetOffsets) -> Result<Reset, Problem> {
@@ -94,7 +99,10 @@ impl LocalMember {
         let position = ChildPosition::from(target_of(&reset)?);
         let names = reset.lite_topic.map(|name| vec![name]);
         tracing::info!(group = group.name, ?names, ?position, "offsets in lite topics reset");
-        self.broker().seek_in_lite_topics(&group, names, position, true).await.map_err(problem_of)?;
+        self.broker()
+            .seek_in_lite_topics(&group, names, position, !reset.rewind_only)
+            .await
+            .map_err(problem_of)?;
         Ok(effect)
     }
 
@@ -110,33 +118,39 @@ impl LocalMember {
         if !is_light_queue || !replica.is_device_group(&reset.group) {
             self.existing_group(&reset.group)?;
         }
-        if self.is_broadcasting(&reset.group) {
-            return Err(ProblemKind::Refused.with(
-                "cannot reset the offsets, because the consumer group broadcasts. Broadcasting consumers \
-                 store their offsets on their own hosts, and not on the broker",
-            ));
-        }
+        self.broker()
+            .intervention(&reset.group)
+            .check_not_broadcasting("reset the offsets")
+            .map_err(problem_of)?;
         if is_light_queue
             && reset.queue.is_none_or(|queue| queue == 0)
             && let Some(backlog) = light_backlog(replica, &reset.group, &topic.name)
         {
             // This checks that the queue has an offset that is named.
             self.broker().resets().target_offset(&topic.name, 0, target).map_err(problem_of)?;
-            return self.preview_in_children([backlog].into_iter(), target.into());
+            return self.preview_in_children([backlog].into_iter(), target.into(), reset.rewind_only);
         }
         let mut effect = Reset::default();
         let mut deferred = 0;
+        let mut retries = 0;
         let is_lane = self.state().groups.get(&reset.group).is_some_and(|group| group.lane().is_some());
         let queues = (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue));
-        let targets = queues.clone().map(|id| self.broker().resets().target_offset(&topic.name, id, target));
-        for (queue, after) in queues.zip(read_all(targets).map_err(problem_of)?) {
+        let moves = queues.clone().map(|queue_id| {
+            let queue = PopQueue { group: reset.group.clone(), topic: topic.name.clone(), queue_id };
+            self.broker().resets().plan_move(&queue, target, reset.rewind_only)
+        });
+        for (queue, QueueMove { offset: after, retried }) in queues.zip(read_all(moves).map_err(problem_of)?)
+        {
             let backlog = self.backlog(&reset.group, &topic.name, queue);
             let skipped = backlog.lag_below(after);
             effect.repeated += backlog
                 .max_offset
                 .saturating_sub(after)
                 .saturating_sub(backlog.lag() - backlog.deferred() - skipped);
-            effect.skipped += match is_lane {
+            let in_flight = backlog.lag_below(after.min(backlog.next));
+            let kept = in_flight.min(retried.len() as u64);
+            retries += (if is_retry_queue(&topic.name) { skipped } else { in_flight }).saturating_sub(kept);
+            let passed = match is_lane {
                 // The lag of a lane includes the messages of its base group.
                 true => {
                     let unread = backlog.next..after.min(backlog.max_offset);
@@ -144,10 +158,11 @@ impl LocalMember {
                         .broker()
                         .count_of_lane(&reset.group, &topic.name, queue, unread)
                         .map_err(unreadable)?;
-                    backlog.lag_below(after.min(backlog.next)) + own
+                    in_flight + own
                 }
                 false => skipped,
             };
+            effect.skipped += passed.saturating_sub(kept);
             deferred += backlog.deferred();
             let lag_after = backlog.max_offset.saturating_sub(after);
             effect.queues.push(QueueReset {
@@ -159,10 +174,11 @@ impl LocalMember {
                 lag_after,
             });
         }
-        if reset.queue.is_none() && self.broker().resets().skips_retries(&topic, target) {
-            effect.skipped += deferred + self.retry_count(&reset.group, &topic.name)?;
+        if reset.queue.is_none() && !reset.rewind_only && self.broker().resets().skips_retries(&topic, target)
+        {
+            let mut waiting = self.retry_count(&reset.group, &topic.name)?;
             for lane in self.broker().resets().owing_lanes(&reset.group) {
-                effect.skipped += self.retry_count(&lane, &topic.name)?;
+                waiting += self.retry_count(&lane, &topic.name)?;
                 for QueueReset { queue, before, .. } in &effect.queues {
                     // The later messages of the lane are in the lag of its base group too.
                     let backlog = self.backlog(&lane, &topic.name, *queue);
@@ -172,12 +188,15 @@ impl LocalMember {
                         .count_of_lane(&lane, &topic.name, *queue, passed)
                         .map_err(unreadable)?;
                     effect.skipped += backlog.deferred() + backlog.in_flight() + unread;
+                    retries += backlog.in_flight();
                 }
             }
+            effect.skipped += deferred + waiting;
+            retries += waiting;
         }
         match reset.queue.filter(|_| effect.queues.is_empty()) {
             Some(queue) => Err(not_found("queue", &format!("{}/{queue}", self.name()))),
-            None => Ok(effect),
+            None => Ok(Reset { skipped_retries: Some(retries), ..effect }),
         }
     }
 
@@ -196,16 +215,16 @@ impl LocalMember {
         let topic = self.existing_topic_or_light_queue(&reset.topic)?;
         let group = reset.group.clone();
         let queue = reset.queue.map(u32::cast_signed);
+        let is_rewind = reset.rewind_only;
         let mut effect = self.on_thread(move |member| member.preview_reset(&reset)).await?;
-        let reached = self
-            .broker()
-            .resets()
-            .reset_group_offsets(&group, &topic, queue, target, true)
-            .await
-            .map_err(problem_of)?;
-        // The end of a queue may have moved since the preview.
-        for (queue, (_, after)) in effect.queues.iter_mut().zip(reached) {
-            effect.skipped += after.saturating_sub(queue.after);
+        let resets = self.broker().resets();
+        let reached = match is_rewind {
+            true => Box::pin(resets.rewind_group_offsets(&group, &topic, queue, target)).await,
+            false => Box::pin(resets.reset_group_offsets(&group, &topic, queue, target, true)).await,
+        };
+        // The end of a queue may have moved since the preview, and so may the consumers.
+        for (queue, (_, after)) in effect.queues.iter_mut().zip(reached.map_err(problem_of)?) {
+            effect.skipped += if is_rewind { 0 } else { after.saturating_sub(queue.after) };
             queue.after = after;
         }
         Ok(effect)

@@ -7,7 +7,7 @@ use raftmq_api::text::one_line;
 use raftmq_api::*;
 use raftmq_message::topic::RETRY_PREFIX;
 
-use crate::forms::{input, select, select_broker, select_name, switch};
+use crate::forms::{checkbox, input, select, select_broker, select_name, switch};
 use crate::pickers::{self, Choice};
 use crate::visit::Visit;
 
@@ -46,6 +46,7 @@ pub(super) fn urgent(visit: &Visit, group: &Group) -> Markup {
             } @else {
                 (input(tr!("ui-queue"), "queue").number().hint(tr!("ui-empty-for-all")))
             }
+            (checkbox(tr!("ui-only-rewind"), "rewind_only", false))
         }))
         (visit.form(tr!("ui-limit-or-pause"), ChangeGroup { group: name(), ..Default::default() }, &["group"], html! {
             (input(tr!("ui-rate-limit-s"), "rate_limit").number().hint(tr!("ui-empty-for-unchanged-0-for")))

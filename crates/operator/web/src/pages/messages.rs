@@ -117,6 +117,8 @@ pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, 
         a.button href={ (url) "?format=body" } { (tr!("ui-download-body")) }
         (visit.message_buttons(message))
     };
+    let consumption = Table::of(&details.consumption);
+    let buttons = |at: usize| consumption_buttons(visit, message, &details.consumption[at]);
     let content = html! {
         div.beside {
             (facts(&details))
@@ -125,7 +127,7 @@ pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, 
         h2 { (tr!("ui-timeline")) }
         (visit.table(tr!("ui-events"), &Table::of(&details.timeline)))
         h2 { (tr!("ui-consumer-groups")) }
-        (visit.table(tr!("ui-consumer-groups-of-this-topic"), &Table::of(&details.consumption)))
+        (visit.table(tr!("ui-consumer-groups-of-this-topic"), &consumption).controls(buttons))
         @if !details.consumption.is_empty() {
             p.hint { (tr!("ui-state-comes-from-consumer-group")) }
         }
@@ -134,4 +136,18 @@ pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, 
     };
     Ok(View::new(Section::Search, tr!("ui-message", position = message.position()), content)
         .with_actions(actions))
+}
+
+/// Renders the button that skips a message for a consumer group which is still owed it, or that delivers it again.
+fn consumption_buttons(visit: &Visit, message: &Message, consumption: &Consumption) -> Markup {
+    let group = &consumption.group;
+    match consumption.state {
+        ConsumptionState::Waiting | ConsumptionState::InFlight if !consumption.is_deferred => {
+            visit.button(tr!("ui-skip"), group, SkipMessage::new(group, message.query()))
+        }
+        ConsumptionState::Consumed | ConsumptionState::Dead => {
+            visit.button(tr!("ui-deliver-again"), group, RedeliverMessage::new(group, message.query()))
+        }
+        _ => html! {},
+    }
 }

@@ -95,6 +95,7 @@ pub(super) async fn in_flight(visit: &mut Visit, query: ListInFlight) -> Result<
     let list = List::<InFlightMessage>::fetch(visit, query).await?;
     let controls = |message: &InFlightMessage| {
         let InFlightMessage { topic, broker, queue, offset, .. } = message.clone();
+        let place = GetMessage { topic: topic.clone(), broker: broker.clone(), queue, offset };
         let lease = EndLease {
             group: group.summary.name.clone(),
             topic,
@@ -105,6 +106,9 @@ pub(super) async fn in_flight(visit: &mut Visit, query: ListInFlight) -> Result<
         };
         html! {
             (visit.button(tr!("ui-release"), &message.position(), lease.clone()))
+            @if !message.is_gone {
+                (visit.button(tr!("ui-skip"), &message.position(), SkipMessage::new(&group.summary.name, place)))
+            }
             (visit.button(tr!("ui-acknowledge"), &message.position(), EndLease { end: LeaseEnd::Acknowledge, ..lease }))
         }
     };
