@@ -64,12 +64,12 @@ enum UserAction {
         /// Remove the permissions and the denials for a resource
         #[arg(long, value_name = "RESOURCE")]
         revoke: Vec<String>,
+        /// Make the change even if it demotes or disables the last enabled super user
+        #[arg(long)]
+        force: bool,
     },
-    /// Delete a user, and close its connections
     #[command(alias = "delete")]
-    Remove {
-        name: String,
-    },
+    Remove(DeleteUser),
     /// Copy the users of one broker group to all other broker groups. Users that do not exist in the source broker group are
     /// deleted from the other broker groups
     Copy {
@@ -123,17 +123,17 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
         UserAction::Show(get) => return operator.run(GetUser { broker, ..get.clone() }).await,
         UserAction::Audit(list) => return operator.run(list.clone()).await,
         UserAction::List => return list(broker, &operator).await,
-        UserAction::Remove { name } => {
-            if operator.is_logged_in_as(name) {
+        UserAction::Remove(old) => {
+            if operator.is_logged_in_as(&old.name) {
                 note(
                     "warning: this is your own login. If no other user has the role `own`, you will need \
                      the ACL key to manage users",
                 );
             }
-            let request = Request::from(DeleteUser { name: name.clone(), broker });
+            let request = Request::from(DeleteUser { broker, ..old.clone() });
             operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
             operator.change(&request).await?;
-            return report(name, None, "deleted");
+            return report(&old.name, None, "deleted");
         }
         UserAction::Copy { from } => {
             let request = Request::from(CopyUsers { from: from.clone(), broker });
@@ -141,8 +141,10 @@ pub(crate) async fn run(args: &UserArgs, world: &World) -> anyhow::Result<()> {
             return operator.run(request).await;
         }
         UserAction::Add(values) => (values, true, PutUser { create: true, ..PutUser::default() }),
-        UserAction::Set { values, new_secret, enabled, revoke } => {
-            (values, *new_secret, PutUser { enabled: *enabled, revoke: revoke.clone(), ..PutUser::default() })
+        UserAction::Set { values, new_secret, enabled, revoke, force } => {
+            let change =
+                PutUser { enabled: *enabled, revoke: revoke.clone(), force: *force, ..PutUser::default() };
+            (values, *new_secret, change)
         }
     };
     let UserValues { name, role, allow, deny, requests_per_second, bytes_per_second, secret_from_stdin } =

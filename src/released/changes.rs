@@ -154,7 +154,7 @@ pub(super) async fn put_user(here: Here, name: InPath<String>, body: Body<PutUse
 
 pub(super) async fn delete_user(here: Here, name: InPath<String>) -> Answer {
     let Path(name) = name.map_err(bad_request)?;
-    execute(here, |_| DeleteUser { name, broker: None }).await
+    execute(here, |_| DeleteUser { name, ..Default::default() }).await
 }
 
 pub(super) async fn import_users(here: Here, body: Body<ImportUsers>) -> Answer {

@@ -130,11 +130,15 @@ pub(super) fn broker_code(address: SocketAddr, token: &str) -> Option<i32> {
 
 /// Returns the code of the answer to a signed request, or `None` if there is no answer.
 fn answer_code(address: SocketAddr, token: &str, code: i32) -> Option<i32> {
+    code_of_answer(address, token, Command::request(code, Ext::new()))
+}
+
+fn code_of_answer(address: SocketAddr, token: &str, request: Command) -> Option<i32> {
     let (name, secret) = token.split_once(':').unwrap();
     let world = ClientConfig::new("").with_credentials(name, secret).world;
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let connection = Connection::connect(&*world.network, &address.to_string(), TIMEOUT, 1).await.ok()?;
-        Some(connection.call(Command::request(code, Ext::new()), TIMEOUT).await.ok()?.code)
+        Some(connection.call(request, TIMEOUT).await.ok()?.code)
     })
 }
 
@@ -227,12 +231,67 @@ fn copy_never_takes_away_the_last_super_user() {
     let refusal = "broker-c has no enabled super user (a user with the role `own`), so broker-a would have no super user afterwards";
     cluster.folder.expect(&copy, 6, refusal);
     cluster.manage(1, "user add owner --role own --broker broker-c");
-    cluster.manage(1, "user set owner --enabled false --broker broker-c");
+    cluster.manage(1, "user set owner --enabled false --force --broker broker-c");
     cluster.folder.expect(&copy, 6, refusal);
     assert_eq!(cluster.http_status(1, FIRST_ADMIN), 200);
 
     cluster.manage(1, "user copy --from broker-a");
     assert_eq!(broker_code(cluster.address(2, PortKind::Client), FIRST_ADMIN), ACCEPTED);
+}
+
+#[test]
+fn last_super_user_goes_only_by_force() {
+    let mut cluster = SecuredCluster::new();
+    cluster.start(1, &["broker-a", "broker-b"], &[1], &[1]);
+    cluster.wait_until_ready(1);
+    cluster.manage(1, "user set client --enabled false");
+    let demotion = "accounts:\n- {accessKey: admin, secretKey: first-secret, admin: false}";
+    fs::write(cluster.folder.path("plain_acl.yml"), demotion).unwrap();
+    for change in [
+        "user remove admin",
+        "user set admin --role view",
+        "user set admin --enabled false",
+        "config import plain_acl.yml",
+    ] {
+        let command = format!("{change} --addr {}", cluster.address(1, PortKind::Admin));
+        cluster.folder.expect(&command, 6, "admin is the last enabled super user");
+    }
+    let deletion = Command::request(request::AUTH_DELETE_USER, [("username", "admin")].into_iter().collect());
+    let code = code_of_answer(cluster.address(1, PortKind::Client), FIRST_ADMIN, deletion);
+    assert_eq!(code, Some(response::SYSTEM_ERROR));
+    assert_eq!(cluster.http_status(1, FIRST_ADMIN), 200);
+
+    cluster.manage(1, "user remove admin --force");
+    assert_eq!(cluster.http_status(1, FIRST_ADMIN), 401);
+}
+
+#[test]
+fn right_to_update_neither_creates_a_consumer_group_nor_reads_a_message() {
+    let mut cluster = SecuredCluster::new();
+    cluster.start(1, &["broker-a", "broker-b"], &[1], &[1]);
+    cluster.wait_until_ready(1);
+    for group in ["billing", "audit"] {
+        cluster.manage(1, &format!("group create {group}"));
+    }
+    let token = cluster.manage(1, "user add mover --role view --allow Group:*=Update --allow Topic:*=Update");
+    let mut mover = Folder::new();
+    mover.set_variable("RAFTMQ_CLIENT_TOKEN", &token);
+    let expect = |command: &str, status, text| {
+        mover.expect(
+            &format!("{command} --yes --addr {}", cluster.address(1, PortKind::Admin)),
+            status,
+            text,
+        );
+    };
+    expect("offset copy billing audit", 0, "has the offsets");
+    expect("offset copy billing fresh", 4, "would have to be created");
+    assert!(!cluster.manage(1, "group list").contains("fresh"));
+    expect("message skip Orders broker-a/0/0 --group billing", 4, "Orders");
+    expect("message resend Orders broker-a/0/0 --group billing", 4, "Orders");
+
+    cluster.manage(1, "user set mover --allow Group:*=Create,Update --allow Topic:*=Get,Update");
+    expect("offset copy billing fresh", 0, "has the offsets");
+    expect("message skip Orders broker-a/0/0 --group billing", 3, "there is no topic");
 }
 
 #[test]

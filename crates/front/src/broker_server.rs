@@ -34,7 +34,7 @@ use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::transaction_checks::{self, TransactionReport};
 use crate::group::user_lookup::UsersByGroup;
-use crate::group::users::{self, UserChangeError};
+use crate::group::users::{self, Lockout, UserChangeError};
 use crate::group::{kv_changes, logins, operator_calls};
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
@@ -362,9 +362,10 @@ impl BrokerServer {
     /// An edit is invalid, or this member is not the leader. Nothing is changed then.
     pub async fn change_users(
         &self,
+        lockout: Lockout,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
-        self.context.change_users(edit).await
+        self.context.change_users_with(lockout, edit).await
     }
 
     /// Makes this broker group's users and trusted addresses equal to those of the broker group `source`.

@@ -59,7 +59,7 @@ pub use group::stand_in_users::StandInUsers;
 pub use group::stats::BrokerStats;
 pub use group::transaction_checks::TransactionReport;
 pub use group::user_lookup::{UserLookup, UsersByGroup};
-pub use group::users::UserChangeError;
+pub use group::users::{Lockout, UserChangeError};
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;

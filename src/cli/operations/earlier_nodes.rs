@@ -17,7 +17,9 @@ pub(super) async fn change(name: &str, group: &AdminClient<'_>, request: Request
             ("POST", format!("/members/{}", set.node), body)
         }
         Request::TransferLeadership(to) => ("POST", "/leader".into(), json!({ "node": to.node })),
-        Request::PutUser(user) => ("POST", of_user(&user.name), json!(PutUser { broker: None, ..user })),
+        Request::PutUser(user) => {
+            ("POST", of_user(&user.name), json!(PutUser { broker: None, force: false, ..user }))
+        }
         Request::DeleteUser(user) => ("DELETE", of_user(&user.name), json!({})),
         Request::ImportUsers(import) => ("POST", "/users".into(), json!({ "plain_acl": import.plain_acl })),
         _ => {

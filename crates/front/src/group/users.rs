@@ -59,16 +59,31 @@ pub enum UserChangeError {
          add NAME --role own --broker {from}`"
     )]
     LastSuperUser { from: String, to: String },
+    #[error(
+        "cannot make this change, because {0} is the last enabled super user, so nobody could log in to \
+         manage users afterwards: first give another user the role `own`, or add --force to `raftmq user \
+         remove` or `raftmq user set`"
+    )]
+    Lockout(String),
     #[error(transparent)]
     Edit(#[from] EditError),
     #[error(transparent)]
     Group(#[from] Error),
 }
 
+/// Says whether a change may delete, demote or disable the last enabled super user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lockout {
+    Refused,
+    Forced,
+}
+
 impl From<UserChangeError> for Refusal {
     fn from(error: UserChangeError) -> Self {
         match error {
-            UserChangeError::NoKey | UserChangeError::LastSuperUser { .. } => Self::error(error.to_string()),
+            UserChangeError::NoKey | UserChangeError::LastSuperUser { .. } | UserChangeError::Lockout(_) => {
+                Self::error(error.to_string())
+            }
             UserChangeError::Edit(EditError::NoUser(_)) => {
                 Self::new(response::USER_NOT_EXIST, error.to_string())
             }
@@ -142,9 +157,17 @@ impl GroupContext {
     }
 
     /// Replicates the edits that `edit` makes for the present users. On return, no connection to this member can use a right that the
-    /// edits have taken away.
+    /// edits have taken away. The last enabled super user stays.
     pub(crate) async fn change_users(
         &self,
+        edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
+    ) -> Result<(), UserChangeError> {
+        self.change_users_with(Lockout::Refused, edit).await
+    }
+
+    pub(crate) async fn change_users_with(
+        &self,
+        lockout: Lockout,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
         let turn = self.take_user_turn().await?;
@@ -157,7 +180,7 @@ impl GroupContext {
         if self.unchecked_restore_ms().is_some() {
             turn.disable_outdated_users(&self.look_up_users().await).await?;
         }
-        turn.edit(edit).await?;
+        turn.edit(lockout, edit).await?;
         drop(turn);
         self.wait_for_own_users().await;
         Ok(())
@@ -286,7 +309,7 @@ impl UserTurn<'_> {
             }
             FirstUsers::OfFile => {
                 let Some(initial) = &self.context.config.initial_users else { return Ok(()) };
-                self.edit(|editor| initial.edits(editor)).await?;
+                self.edit(Lockout::Refused, |editor| initial.edits(editor)).await?;
                 "initial_acl_file"
             }
         };
@@ -325,12 +348,16 @@ impl UserTurn<'_> {
 
     async fn edit(
         &self,
+        lockout: Lockout,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
         let directory = self.directory();
         let salt = self.context.process.world.random.number();
         let mut edits = edit(&Editor { directory: &directory, key: self.key, salt })?;
         edits.retain(|edit| directory.is_changed_by(edit));
+        if let Some(name) = lost_last_super_user(&directory, &edits).filter(|_| lockout == Lockout::Refused) {
+            return Err(UserChangeError::Lockout(name.to_owned()));
+        }
         if edits.is_empty() { Ok(()) } else { self.propose(edits).await }
     }
 
@@ -360,6 +387,22 @@ impl UserTurn<'_> {
             .into()),
         }
     }
+}
+
+/// Returns an enabled super user if the edits leave none.
+fn lost_last_super_user<'a>(directory: &'a Directory, edits: &'a [Edit]) -> Option<&'a str> {
+    let enabled = directory.users().filter(|user| user.is_super && user.is_enabled);
+    let mut names: BTreeSet<_> = enabled.map(|user| user.name.as_str()).collect();
+    let first = *names.first()?;
+    for edit in edits {
+        match edit {
+            Edit::PutUser(user) if user.is_super && user.is_enabled => names.insert(&user.name),
+            Edit::PutUser(user) => names.remove(user.name.as_str()),
+            Edit::DeleteUser(name) => names.remove(name.as_str()),
+            Edit::SetTrustedAddresses(_) => false,
+        };
+    }
+    names.is_empty().then_some(first)
 }
 
 /// Warns if a new broker group has copied no users, or only some of those that the other broker groups have.

@@ -76,6 +76,9 @@ pub struct PutUser {
     /// 0 means no limit
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<u64>,
+    /// Make the change even if it demotes or disables the last enabled super user
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
     /// Only on this broker group. Default: all
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broker: Option<String>,
@@ -130,6 +133,10 @@ pub struct BrokerUsers {
 #[serde(deny_unknown_fields)]
 pub struct DeleteUser {
     pub name: String,
+    /// Delete the user even if it is the last enabled super user
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
     /// Only on this broker group. Default: all
     #[arg(skip)]
     pub broker: Option<String>,

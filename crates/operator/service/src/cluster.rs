@@ -289,6 +289,10 @@ impl Admin {
                 details => json!(details),
             },
             Request::ResetOffsets(_) => json!(operation.merged::<Reset>().await?),
+            Request::CopyOffsets(copy) => {
+                Box::pin(operation.check_implied_creation(&copy.group, caller)).await?;
+                json!(operation.change().await?)
+            }
             Request::CancelDelayed(_) => {
                 let parts = operation.parts::<Cancelled>().await?;
                 let cancelled = parts.iter().map(|part| part.cancelled).sum();
@@ -399,6 +403,16 @@ impl Execution<'_> {
         let brokers: Vec<_> = done.iter().map(|(name, _)| name.clone()).collect();
         let outcome = self.request.outcome(&brokers.join(", "));
         Ok(Done { message: notes.into_iter().fold(outcome, |text, note| text + " " + note), brokers })
+    }
+
+    /// Refuses an action that would create a consumer group, unless the caller may do that.
+    async fn check_implied_creation(&self, group: &str, caller: &Caller) -> Result<(), Problem> {
+        let Err(denial) = caller.check_group_creation(group) else { return Ok(()) };
+        match self.fan_out.execute::<Value>(None, Call::of(GetGroup { group: group.to_owned() })).await {
+            Err(Problem { kind: ProblemKind::NotFound, .. }) => Err(ProblemKind::Forbidden
+                .with(format!("the consumer group {group} would have to be created first: {denial}"))),
+            found => found.map(drop),
+        }
     }
 
     async fn create_topic(&self, creation: &CreateTopic) -> Result<Done, Problem> {

@@ -94,6 +94,12 @@ impl Caller {
         self.principal.as_ref().is_none_or(|principal| principal.has(need, self.address.ip()))
     }
 
+    /// Checks the right to create a consumer group, for an operation that needs this only if the consumer group is missing.
+    pub(crate) fn check_group_creation(&self, group: &str) -> Result<(), Denial> {
+        let need = Need::group(group, Actions::of(&[Action::Create]));
+        self.principal.as_ref().map_or(Ok(()), |principal| principal.require(need, self.address.ip()))
+    }
+
     /// Counts bytes that an admitted operation has stored towards the caller's rate limit.
     pub(crate) fn charge(&self, access: Option<&AccessControl>, bytes: usize) {
         if let (Some(access), Some(Principal::User(user))) = (access, &self.principal) {

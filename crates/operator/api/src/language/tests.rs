@@ -193,7 +193,7 @@ fn values_stay_as_they_are_and_stored_texts_follow_their_reader() {
         Language::ALL.map(|language| language.apply(|| stored.to_string())),
         ["2,000 messages", "2,000 条消息"]
     );
-    let deletion = Request::from(DeleteUser { name: "Topics { $name }".into(), broker: None });
+    let deletion = Request::from(DeleteUser { name: "Topics { $name }".into(), ..Default::default() });
     assert_eq!(
         Language::Chinese.apply(|| deletion.effect()).unwrap(),
         "删除用户 Topics { $name }，并断开其连接。"

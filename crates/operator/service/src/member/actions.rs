@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::local::LocalMember;
-use super::users::edit_user;
+use super::users::{edit_user, lockout_of};
 
 pub(super) fn json_of(result: Result<impl Serialize, Problem>) -> Result<Value, Problem> {
     result.map(|output| json!(output))
@@ -44,12 +44,13 @@ impl LocalMember {
             Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),
             Request::ImportUsers(import) => json_of(self.import_users(&import.plain_acl).await),
             Request::CopyUsers(copy) => json_of(self.copy_users(&copy.from).await),
-            Request::PutUser(user) => {
-                json_of(self.change_users(|editor| Ok(vec![edit_user(&user, editor)?])).await)
-            }
-            Request::DeleteUser(old) => {
-                json_of(self.change_users(|editor| Ok(vec![editor.delete_user(&old.name)?])).await)
-            }
+            Request::PutUser(user) => json_of(
+                self.change_users(lockout_of(user.force), |editor| Ok(vec![edit_user(&user, editor)?])).await,
+            ),
+            Request::DeleteUser(old) => json_of(
+                self.change_users(lockout_of(old.force), |editor| Ok(vec![editor.delete_user(&old.name)?]))
+                    .await,
+            ),
             other => Err(not_of_member(&other)),
         }
     }

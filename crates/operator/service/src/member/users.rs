@@ -8,7 +8,7 @@ use raftmq_access::{
 };
 use raftmq_api::text::name_of;
 use raftmq_api::*;
-use raftmq_front::UserChangeError;
+use raftmq_front::{Lockout, UserChangeError};
 
 use super::local::{LocalMember, matcher, not_found, problem_of};
 use crate::merge::Listed;
@@ -74,7 +74,7 @@ impl LocalMember {
         let acl = acl.ok_or_else(|| ProblemKind::Invalid.with(errors.collect::<Vec<_>>().join("; ")))?;
         let mut lifted = Vec::new();
         for (at, part) in acl.into_parts().into_iter().enumerate() {
-            match self.change_users(|editor| part.edits(editor)).await {
+            match self.change_users(Lockout::Refused, |editor| part.edits(editor)).await {
                 // This class promises that nothing has changed.
                 Err(problem) if at > 0 && problem.kind == ProblemKind::Unavailable => {
                     return Err(ProblemKind::OutcomeUnknown.with(format!("{problem}; import the file again")));
@@ -88,10 +88,11 @@ impl LocalMember {
     /// Returns a sentence for each restriction that the edits have lifted.
     pub(super) async fn change_users(
         &self,
+        lockout: Lockout,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<Vec<String>, Problem> {
         let mut lifted = Vec::new();
-        let changed = self.server.change_users(|editor| {
+        let changed = self.server.change_users(lockout, |editor| {
             let edits = edit(editor)?;
             lifted = edits.iter().flat_map(|edit| editor.lifted_restrictions(edit)).collect();
             Ok(edits)
@@ -126,13 +127,18 @@ impl LocalMember {
     }
 }
 
+pub(super) fn lockout_of(force: bool) -> Lockout {
+    if force { Lockout::Forced } else { Lockout::Refused }
+}
+
 pub(super) fn problem_of_change(error: UserChangeError) -> Problem {
     match error {
         UserChangeError::Edit(EditError::NoUser(_)) => ProblemKind::NotFound.with(error),
         UserChangeError::Edit(EditError::Invalid(_)) => ProblemKind::Invalid.with(error),
-        UserChangeError::Edit(_) | UserChangeError::NoKey | UserChangeError::LastSuperUser { .. } => {
-            ProblemKind::Refused.with(error)
-        }
+        UserChangeError::Edit(_)
+        | UserChangeError::NoKey
+        | UserChangeError::LastSuperUser { .. }
+        | UserChangeError::Lockout(_) => ProblemKind::Refused.with(error),
         UserChangeError::UsersUnknown(_) | UserChangeError::NoSource(_) => {
             ProblemKind::Unavailable.with(error)
         }

@@ -54,7 +54,7 @@ pub(super) async fn user(visit: &mut Visit, get: GetUser) -> Result<View, Proble
             (input(tr!("ui-remove-permissions-and-denials-for"), "revoke").lines()
                 .hint(tr!("ui-one-resource-on-each-line")))
         }))
-        (visit.button(tr!("ui-delete-user"), "", DeleteUser { name: user.name.clone(), broker: None }))
+        (visit.button(tr!("ui-delete-user"), "", DeleteUser { name: user.name.clone(), ..Default::default() }))
     };
     let content = html! {
         (facts(&user))
