@@ -161,6 +161,14 @@ async fn check_recovery(
         let successor =
             tokio::time::timeout(ANSWER_TIMEOUT, recovery.find_recovered_group(address, identity, with_tls))
                 .await;
+        if answers && !matches!(successor, Ok(Ok(_))) {
+            print_line(format!(
+                "warning: cannot ask node {other} whether it has been recovered already. If it has, recovering \
+                 this node too would create a second broker group {broker}. If the nodes use TLS, give this \
+                 command a node's certificate with RAFTMQ_CLIENT_CA_FILE, RAFTMQ_CLIENT_CERT_FILE and \
+                 RAFTMQ_CLIENT_KEY_FILE"
+            ))?;
+        }
         if let Ok(Ok(Some(group))) = successor {
             bail!(
                 "cannot recover this node, because node {other} at {address} has already been recovered \

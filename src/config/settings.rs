@@ -286,8 +286,8 @@ static START_SETTINGS: &[Setting] = &[
                 members has the message on disk. With `async`, the broker waits only until a majority has the message in the \
                 page cache"),
     node!("disk_reserve", "SIZE", disk_reserve, |text| Some(size(text)?))
-        .means("The disk space to keep free. While the free space is below this size, new messages are refused. The default is \
-                256MiB or 1/16 of the disk's size, whichever is smaller"),
+        .means("The disk space to keep free. New messages are refused about 64MiB before the free space falls to this size. \
+                The default is 256MiB or 1/16 of the disk's size, whichever is smaller"),
     Setting::new("archive", "URL", Scope::Node, Target::Place(|args, place| args.archive = Some(place)))
         .means("The location of the archive, which keeps old messages: `s3://BUCKET/PREFIX`, the `https://` address of a \
                 bucket, or a directory that all members share. The credentials for a bucket come from the `AWS_...` \

@@ -48,7 +48,7 @@ pub(crate) struct BackupArgs {
     place: String,
     #[command(flatten)]
     target: TargetArgs,
-    /// Back up only this broker group. Default: all broker groups of the node
+    /// Back up only this broker group. Default: all broker groups of the cluster
     #[arg(long, value_name = "NAME")]
     broker: Option<String>,
     /// Copy at most this many bytes per second. 0 means no limit

@@ -219,7 +219,7 @@ pub(super) static FAMILIES: &[Family] = &[
         |m, out| m.broker.inodes.map_or(Ok(()), |inodes| out.number(&[], inodes.all))),
     member(("raftmq_disk_free_inodes", Gauge, &[]), "Free inodes of the data directory's disk",
         |m, out| m.broker.inodes.map_or(Ok(()), |inodes| out.number(&[], inodes.free))),
-    member(("raftmq_disk_reserve_bytes", Gauge, &[]), "Disk space to keep free. This member stores no new messages while less space is free",
+    member(("raftmq_disk_reserve_bytes", Gauge, &[]), "Disk space to keep free. This member refuses new messages about 64 MiB before its free space falls to this size",
         |m, out| write_disk(m, out, |disk| disk.reserve_bytes)),
     member(("raftmq_disk_full", Gauge, &[]), "1 if this member stores no new messages, either because its own disk is full or because too many members have full disks",
         |m, out| write_disk(m, out, |disk| disk.full.is_some().into())),
