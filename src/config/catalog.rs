@@ -1,9 +1,10 @@
 //! Describes settings for the HTTP API, the web UI and `raftmq settings`, and converts the values that they change.
 
-use raftmq_admin::SettingCatalog;
+use raftmq_admin::{IgnoredSetting, SettingCatalog};
 use raftmq_api::text::quoted;
 
 use super::assignment::{Assignment, Origin};
+use super::broker_args::GroupValue;
 use super::settings::{SETTINGS, Scope, Setting, Target};
 
 /// Describes every setting with the value that a node has read at its start.
@@ -29,12 +30,15 @@ pub(super) fn describe_all(effective: &[Assignment]) -> Vec<raftmq_api::Setting>
     SETTINGS.iter().map(describe).collect()
 }
 
-/// The result of [`describe_all`], which is in the order of [`SETTINGS`].
-pub(crate) struct Catalog(pub(crate) Vec<raftmq_api::Setting>);
+pub(crate) struct Catalog {
+    /// The result of [`describe_all`], which is in the order of [`SETTINGS`].
+    pub(crate) described: Vec<raftmq_api::Setting>,
+    pub(crate) group_values: Vec<GroupValue>,
+}
 
 impl Catalog {
     fn rows(&self) -> impl Iterator<Item = (&'static Setting, &raftmq_api::Setting)> {
-        SETTINGS.iter().zip(&self.0)
+        SETTINGS.iter().zip(&self.described)
     }
 }
 
@@ -60,6 +64,20 @@ impl SettingCatalog for Catalog {
         Some(raftmq_api::Setting { value, origin, ..own })
     }
 
+    fn ignored(&self, name: &str, value: &str) -> Option<IgnoredSetting> {
+        let given = self
+            .group_values
+            .iter()
+            .rfind(|given| given.name == name)
+            .filter(|given| given.value != value)?;
+        let own = self.of_broker(name, &given.value, false)?;
+        let actual = self.of_broker(name, value, true)?;
+        // Two keys can stand for one setting, in different units.
+        let actual =
+            if actual.key == own.key { actual.value } else { format!("{}={}", actual.key, actual.value) };
+        Some(IgnoredSetting { key: own.key, given: own.value, actual, command: given.command.clone() })
+    }
+
     fn to_rocketmq(&self, key: &str, value: &str) -> Result<(&'static str, String), String> {
         let setting = Setting::find(key).map_err(|problem| format!("{}: {problem}", quoted(key)))?;
         let given = Assignment { setting, value: value.into(), origin: Origin::Flag };
@@ -76,7 +94,7 @@ mod tests {
 
     #[test]
     fn values_of_a_broker_are_shown_as_operators_write_them() {
-        let catalog = Catalog(describe_all(&[]));
+        let catalog = Catalog { described: describe_all(&[]), group_values: Vec::new() };
         for (name, value) in DynamicConfig::default().values() {
             let shown = catalog.of_broker(name, &value, false).unwrap_or_else(|| panic!("{name} = {value}"));
             assert_eq!((&shown.value, &*shown.origin), (&shown.default, "default"), "{name}");

@@ -68,7 +68,10 @@ pub(crate) fn new_admin(
         record,
         joins_cluster: args.join_cluster.is_some(),
         layout,
-        settings: Box::new(Catalog(args.described.clone())),
+        settings: Box::new(Catalog {
+            described: args.described.clone(),
+            group_values: args.group_values.clone(),
+        }),
         access: members.first().config().access.clone().filter(|access| access.is_enforced),
         exposure: args.exposure(),
         certificate_faults: Box::new(move || security.certificate_faults(&addresses)),

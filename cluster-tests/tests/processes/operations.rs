@@ -83,12 +83,20 @@ fn file_gives_settings_to_a_new_group_and_later_edits_are_reported() {
         1,
         "raftmq.toml:11: retention_hours = 24 does not apply, because the broker group broker-a has fileReservedTime=168",
     );
+    let status =
+        || folder.run(&format!("status --addr {admin}")).1.split_whitespace().collect::<Vec<_>>().join(" ");
+    for advice in
+        ["retention_hours is 168, although 24 was given to node 1", "`raftmq settings set max_topics 99`"]
+    {
+        assert!(status().contains(advice), "{}", status());
+    }
     folder.expect(&format!("config set retention_hours 0 --addr {admin}"), 2, "from 1 to");
     folder.expect(&format!("config set threads 2 --addr {admin}"), 2, "cannot change while a node runs");
     for assignment in ["retention_hours 24", "max_topics 99"] {
         folder.expect(&format!("config set {assignment} --addr {admin}"), 0, "broker-a has");
     }
     folder.expect("config check", 0, "the same values");
+    wait_until("the end of the findings", || !status().contains("settings set"));
     folder.expect("config check --segment-size 1MiB", 2, "was created with 1073741824");
 
     folder.expect("doctor --report", 0, "node 1 is a ready leader of broker-a");

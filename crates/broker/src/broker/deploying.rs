@@ -12,7 +12,7 @@ use crate::consume::deploy::Pace;
 use crate::consume::readers::Protocol;
 use crate::error::Error;
 use crate::queue::reader::QueueReader;
-use crate::state::{MESSAGE_TYPE, MessageType, SubscriptionGroup, Topic};
+use crate::state::{SubscriptionGroup, Topic};
 
 /// A count reads this many messages of a queue to tell whose they are. All further ones count for the lane.
 const LANE_MESSAGES_READ_MAX: usize = 20_000;
@@ -135,19 +135,16 @@ impl<C: Connection> Broker<C> {
         let name = &group.name;
         let state = self.replica.state();
         let audience = self.clients.audience(name, None).filter(|audience| !audience.is_broadcasting());
-        let Some(audience) =
-            audience.filter(|_| !group.consume_message_orderly && !self.locks.has_locks(name))
-        else {
-            return Vec::new();
-        };
-        let is_fifo = |topic: &Topic| {
-            topic.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == MessageType::Fifo.name())
-        };
+        let Some(audience) = audience.filter(|_| !self.locks.has_locks(name)) else { return Vec::new() };
         let has_unordered_leases = |topic: &str| {
             state.pops.of_group(name).iter().any(|(known, _, leases)| known == topic && !leases.is_orderly)
         };
         let is_unordered = |topic: &str| match audience.settings.kind {
-            ConsumeType::Passively => true,
+            // The setting of the consumer group orders only gRPC's consumers, and those never pull.
+            ConsumeType::Passively => {
+                !group.consume_message_orderly || self.offsets.readers.reads(Protocol::Pull, name, topic)
+            }
+            ConsumeType::Actively if group.consume_message_orderly => false,
             // An application that pulls keeps the order by itself. One that pops cannot.
             ConsumeType::Actively => {
                 self.offsets.readers.reads(Protocol::Pop, name, topic) || has_unordered_leases(topic)
@@ -156,7 +153,7 @@ impl<C: Connection> Broker<C> {
         };
         let mut topics = self.clients.subscribed_topics(name);
         topics.retain(|topic| {
-            state.topics.get(topic).is_some_and(|topic| is_fifo(&topic)) && is_unordered(topic)
+            state.topics.get(topic).is_some_and(|topic| topic.is_fifo()) && is_unordered(topic)
         });
         topics
     }

@@ -6,8 +6,10 @@ use super::data::{Connection, ConsumeSettings, MessageModel};
 use super::registry::ClientRegistry;
 use super::subscriptions::{MemberSubscriptions, Subscriptions};
 
-#[derive(Clone, Debug)]
+/// The default stands for a consumer group of which no consumer has registered.
+#[derive(Clone, Debug, Default)]
 pub struct Audience {
+    /// The settings of the latest heartbeat.
     pub settings: ConsumeSettings,
     /// The subscriptions of each party.
     pub parties: Arc<[Arc<Subscriptions>]>,
@@ -26,8 +28,14 @@ impl Audience {
         disagree(&self.parties)
     }
 
+    /// Returns true if the reader broadcasts or, without a known reader, if all consumers do.
     pub fn is_broadcasting(&self) -> bool {
-        self.settings.model == MessageModel::Broadcasting
+        let broadcasts = |party: &Arc<Subscriptions>| party.model == MessageModel::Broadcasting;
+        match &self.own {
+            Some(own) => broadcasts(&own.shared),
+            None if self.parties.is_empty() => self.settings.model == MessageModel::Broadcasting,
+            None => self.parties.iter().all(broadcasts),
+        }
     }
 
     pub fn subscribes_to(&self, topic: &str) -> bool {

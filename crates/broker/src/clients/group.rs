@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::address_counts::AddressCounts;
 use super::data::{Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
 use super::members::{Member, Members};
+use super::start_position::StartPosition;
 use super::subscriptions::{Declared, MemberSubscriptions, Subscriptions, fingerprint_of};
 
 struct Party {
@@ -67,9 +68,10 @@ impl<C: Connection> ConsumerGroup<C> {
         let fingerprint = fingerprint_of(data.consume_settings.model, &declared);
         let shared = match self.parties.get(&fingerprint) {
             Some(party) => party.subscriptions.clone(),
-            None => Arc::new(Subscriptions::compile(&declared, fingerprint)),
+            None => Arc::new(Subscriptions::compile(data.consume_settings.model, &declared, fingerprint)),
         };
-        MemberSubscriptions { shared, versions: versions.into_values().collect() }
+        let start = StartPosition::after(before.map(|before| before.start), data.consume_settings);
+        MemberSubscriptions { shared, versions: versions.into_values().collect(), start }
     }
 
     /// Returns by how many bytes the memory grows if the member on a connection gets these subscriptions.

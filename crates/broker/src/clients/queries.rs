@@ -141,6 +141,11 @@ impl<C: Connection> ClientRegistry<C> {
         tables.consumers.get(group).map(|group| group.consume_settings)
     }
 
+    /// Returns true if a member of a consumer group has declared its subscriptions.
+    pub fn has_subscriber(&self, group: &str) -> bool {
+        self.tables.lock().consumers.get(group).is_some_and(|group| !group.running.is_empty())
+    }
+
     /// Returns the version of a consumer group's subscription to a topic.
     pub fn subscription_version(&self, group: &str, topic: &str) -> Option<i64> {
         Some(self.subscription(group, topic)?.version)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raftmq_world::hash::hash_of;
 
 use super::data::{MessageModel, Subscription};
+use super::start_position::StartPosition;
 use crate::consume::filter::{Filter, FilterError, SUB_ALL, is_tag_type, split_tags};
 use crate::limits::SQL_OPERATIONS_PER_GROUP_MAX;
 
@@ -34,6 +35,7 @@ pub(super) type Declared<'a> = BTreeMap<&'a str, &'a Subscription>;
 pub struct Subscriptions {
     /// Sorted by topic. Each consumer has versions of its own, so those in here mean nothing.
     all: Vec<CompiledSubscription>,
+    pub(super) model: MessageModel,
     /// See [`fingerprint_of`].
     pub(crate) fingerprint: u64,
 }
@@ -46,7 +48,7 @@ impl PartialEq for Subscriptions {
 
 impl Subscriptions {
     /// The topics are sorted, so all brokers disable the same SQL92 expressions if these exceed their limit together.
-    pub(super) fn compile(declared: &Declared<'_>, fingerprint: u64) -> Self {
+    pub(super) fn compile(model: MessageModel, declared: &Declared<'_>, fingerprint: u64) -> Self {
         let mut operations = 0;
         let compile = |data: &&Subscription| {
             let mut filter = data.filter();
@@ -58,7 +60,7 @@ impl Subscriptions {
             }
             CompiledSubscription { data: (*data).clone(), filter }
         };
-        Self { all: declared.values().map(compile).collect(), fingerprint }
+        Self { all: declared.values().map(compile).collect(), model, fingerprint }
     }
 
     /// Returns the subscriptions sorted by topic.
@@ -116,6 +118,7 @@ pub struct MemberSubscriptions {
     pub shared: Arc<Subscriptions>,
     /// One version for each of the shared subscriptions.
     pub(super) versions: Arc<[i64]>,
+    pub(super) start: StartPosition,
 }
 
 impl MemberSubscriptions {

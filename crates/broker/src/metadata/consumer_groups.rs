@@ -16,6 +16,7 @@ use super::topics::TopicRegistry;
 use crate::consume::retry_queues::{is_for_pops_only, queues_for_priorities};
 use crate::error::{Error, LimitReached};
 use crate::leader::{Entry, Leadership, in_time};
+use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::is_delivery_attribute;
 use crate::state::{
@@ -106,6 +107,24 @@ impl ConsumerGroupRegistry {
     /// this happens when a client consumes, sends a message back or locks queues, but not when it queries the group,
     /// commits an offset or leaves.
     pub async fn create_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Error> {
+        self.create_group_for(name, &[]).await
+    }
+
+    /// Returns the settings with which a consumer group is created for a consumer of these topics. It is orderly if they are FIFO
+    /// topics, as far as this broker group has them.
+    pub fn automatic_settings(&self, name: &str, topics: &[String]) -> SubscriptionGroup {
+        let named = topics.iter().filter(|topic| !is_retry_queue(topic));
+        let mut known = named.filter_map(|topic| self.replica.state().topics.get(topic)).peekable();
+        let consume_message_orderly = known.peek().is_some() && known.all(|topic| topic.is_fifo());
+        SubscriptionGroup { consume_message_orderly, ..SubscriptionGroup::new(name) }
+    }
+
+    /// Like [`Self::create_group`], for a consumer of these topics.
+    pub async fn create_group_for(
+        &self,
+        name: &str,
+        topics: &[String],
+    ) -> Result<Arc<SubscriptionGroup>, Error> {
         let state = self.replica.state();
         // The group is listed as unused, so its automatic deletion may already be in the log. The command that takes it off the
         // list comes later in the log. Once that command is applied, the lookup below therefore sees whether the group was
@@ -125,7 +144,7 @@ impl ConsumerGroupRegistry {
                 // A group with an invalid name cannot exist, so the client gets RocketMQ's error for a missing group.
                 check_group_name(name).map_err(|error| Error::InvalidGroup(Box::new(error)))?;
                 self.reset_inherited_retry_topic(name).await?;
-                let group = SubscriptionGroup::new(name);
+                let group = self.automatic_settings(name, topics);
                 let groups = &self.replica.state().groups;
                 add_entry(
                     &self.replica,

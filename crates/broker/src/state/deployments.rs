@@ -29,6 +29,26 @@ pub struct ContestedFilter {
     pub departure: Option<Departure>,
 }
 
+/// No valid subscription has this type. Release 0.4.0 cannot parse it, and ignores the filter.
+const STAND_IN_TYPE: &str = "UNRECORDED";
+
+impl ContestedFilter {
+    /// Returns the entry that takes the place of all filters of a topic for which there is no room. It matches every message, so
+    /// none is skipped that one of these filters might match.
+    pub(crate) fn stand_in(topic: &str) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            expression_type: STAND_IN_TYPE.to_owned(),
+            expression: String::new(),
+            departure: None,
+        }
+    }
+
+    pub(crate) fn is_stand_in(&self) -> bool {
+        self.expression_type == STAND_IN_TYPE
+    }
+}
+
 /// The moment at which the last consumer with a filter has left. The messages that were stored before stay owed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
@@ -37,6 +57,11 @@ pub struct Departure {
 }
 
 impl Deployment {
+    /// Returns the topics with filters that could not be recorded.
+    pub fn topics_with_stand_in(&self) -> Vec<String> {
+        self.filters.iter().filter(|known| known.is_stand_in()).map(|known| known.topic.clone()).collect()
+    }
+
     pub(crate) fn is_over(&self) -> bool {
         self.disagreeing_since_ms.is_none() && self.filters.is_empty() && self.drained.is_empty()
     }

@@ -133,6 +133,10 @@ impl Topic {
         self.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == MessageType::Lite.name())
     }
 
+    pub(crate) fn is_fifo(&self) -> bool {
+        self.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Fifo.name())
+    }
+
     /// Returns true if each queue holds the messages of one priority.
     pub fn has_priorities(&self) -> bool {
         self.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Priority.name())

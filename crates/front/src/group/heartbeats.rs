@@ -110,7 +110,7 @@ pub(crate) fn apply_heartbeat(
 }
 
 /// Creates those of the consumer groups that do not exist yet, if this broker is the leader. Continues after a failure, and
-/// returns the first error.
+/// returns the first error. A consumer group's settings depend on its topics, so none is created before a consumer has named one.
 pub(crate) async fn create_missing_groups(
     context: &GroupContext,
     groups: Vec<String>,
@@ -119,7 +119,9 @@ pub(crate) async fn create_missing_groups(
     for group in
         groups.iter().filter(|group| !is_system_group(group) && !context.replica.is_device_group(group))
     {
-        if context.leader_term().is_ok() {
+        let is_described =
+            || context.state.groups.has(group) || context.broker.clients().has_subscriber(group);
+        if context.leader_term().is_ok() && is_described() {
             created = created.and(context.create_group(group).await.map(drop));
         }
     }

@@ -29,7 +29,41 @@ impl GroupContext {
     /// Returns the settings of a consumer group. If the group or its retry topic is missing, creates it first, provided that the
     /// broker's configuration allows automatic creation.
     pub(crate) async fn create_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Refusal> {
-        Ok(self.change_topics(self.broker.consumer_groups().create_group(name)).await?)
+        self.create_group_for(name, None).await
+    }
+
+    /// Like [`Self::create_group`], for a request that reads a topic. Its consumer may not have registered yet.
+    pub(crate) async fn create_group_for(
+        &self,
+        name: &str,
+        topic: Option<&str>,
+    ) -> Result<Arc<SubscriptionGroup>, Refusal> {
+        let topics = self.topics_of_new_group(name, topic);
+        Ok(self.change_topics(self.broker.consumer_groups().create_group_for(name, &topics)).await?)
+    }
+
+    /// Returns the settings of a consumer group, or those that it gets when it is created for a consumer of these topics.
+    pub(crate) fn expected_group<'a>(
+        &self,
+        name: &str,
+        topics: impl IntoIterator<Item = &'a str>,
+    ) -> Arc<SubscriptionGroup> {
+        self.state.groups.get(name).unwrap_or_else(|| {
+            self.broker
+                .consumer_groups()
+                .automatic_settings(name, &self.topics_of_new_group(name, topics))
+                .into()
+        })
+    }
+
+    /// Returns `more` and the topics to which the registered consumers subscribe, unless their consumer group exists already.
+    fn topics_of_new_group<'a>(&self, name: &str, more: impl IntoIterator<Item = &'a str>) -> Vec<String> {
+        if self.state.groups.has(name) && !self.state.unused_groups.has(name) {
+            return Vec::new();
+        }
+        let mut topics = self.broker.clients().subscribed_topics(name);
+        topics.extend(more.into_iter().map(str::to_owned));
+        topics
     }
 
     pub(crate) async fn delete_topic(&self, deletion: TopicDeletion<'_>) -> Result<(), Error> {

@@ -123,12 +123,16 @@ impl Call {
         }
     }
 
-    /// Returns a consumer group, which is created if the settings allow that.
-    pub(super) async fn consumer_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Failure> {
+    /// Returns the consumer group of a call about a topic. It is created if the settings allow that.
+    pub(super) async fn consumer_group(
+        &self,
+        name: &str,
+        topic: &str,
+    ) -> Result<Arc<SubscriptionGroup>, Failure> {
         let state = &self.context.state;
         match state.groups.get(name).filter(|_| !state.unused_groups.has(name)) {
             Some(group) => Ok(group),
-            None => Ok(Box::pin(self.context.create_group(name)).await?),
+            None => Ok(Box::pin(self.context.create_group_for(name, Some(topic))).await?),
         }
     }
 

@@ -63,7 +63,7 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
     let filter = request.filter_expression.as_ref();
     let pull = PullRequest {
         connection: call.connection_id,
-        group: call.consumer_group(name_of(&request.group)).await?,
+        group: call.consumer_group(name_of(&request.group), topic).await?,
         topic,
         queue_id: queue.id,
         offset: request.offset,
@@ -141,7 +141,7 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
     let (topic, queue_id) = existing_queue(call, &request.message_queue)?;
     let offset = u64::try_from(request.offset)
         .map_err(|_| Failure::new(Code::IllegalOffset, "the offset must not be negative"))?;
-    let group = call.consumer_group(name_of(&request.group)).await?;
+    let group = call.consumer_group(name_of(&request.group), topic).await?;
     if let CommitOutcome::Pending = call.context.broker.commit_offset(&group.name, topic, queue_id, offset)? {
         offsets
             .request_flush()?

@@ -42,7 +42,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
             "the invisible time of a receive request has to be above 0",
         ));
     }
-    let group = call.consumer_group(name_of(&request.group)).await?;
+    let group = call.consumer_group(name_of(&request.group), topic).await?;
     let is_lite = group.lite().is_some();
     let receive = Receive {
         group: group.name.clone(),

@@ -88,12 +88,8 @@ async fn create_missing_topic(call: &Call, name: &str) {
 pub(super) async fn query_assignment(call: &Call, request: &pb::QueryAssignmentRequest) -> CallResult {
     let group = name_of(&request.group);
     check_group(&call.context, group)?;
-    let is_orderly = call
-        .context
-        .state
-        .groups
-        .get(group)
-        .is_some_and(|group| group.consume_message_orderly && group.lite().is_none());
+    let settings = call.context.expected_group(group, [name_of(&request.topic)]);
+    let is_orderly = settings.consume_message_orderly && settings.lite().is_none();
     let mut assignments = Vec::new();
     for broker in brokers_of(call, &request.topic, &request.endpoints).await? {
         let readable = broker.count(perm::READ);

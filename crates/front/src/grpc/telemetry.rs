@@ -185,7 +185,7 @@ impl Telemetry {
         self.caller.require(&self.call, Need::group(name, actions))?;
         topics().try_for_each(|(topic, _)| self.caller.require(&self.call, Need::topic(topic, actions)))?;
         check_group(&context, name)?;
-        let group = context.state.groups.get(name).unwrap_or_else(|| SubscriptionGroup::new(name).into());
+        let group = context.expected_group(name, topics().map(|(topic, _)| topic));
         // The Node.js client would wait for its settings without end. Its receives and subscriptions fail
         // instead.
         if self.call.metadata.language != NODE_LANGUAGE {

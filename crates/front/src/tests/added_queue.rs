@@ -1,7 +1,7 @@
-//! Tests of queues that are added to a topic while a consumer group is not connected.
+//! Tests where a consumer group starts in queues that are added to its topic, and in topics that a deployment adds.
 
 use raftmq_broker::state::{RETENTION_MS, Topic};
-use raftmq_remoting::body::ConsumeFromWhere;
+use raftmq_remoting::body::{ConsumeFromWhere, ConsumeType};
 
 use super::*;
 
@@ -55,14 +55,58 @@ async fn group_gets_all_messages_of_queue_that_was_added_while_it_was_away() {
     send_to(&mut client, 0).await;
     commit_offset(&mut client, "2").await;
     send_to(&mut client, 1).await;
+    assert_eq!(
+        first_offset(&mut client, "G").await,
+        None,
+        "only its consumers know if they want the older messages"
+    );
+    client.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
     assert_eq!(first_offset(&mut client, "G").await, Some(2), "it starts after the older messages");
     let from_start =
         ConsumerData { consume_from_where: ConsumeFromWhere::FirstOffset, ..consumer("G", &[("T", "*", 0)]) };
     assert_eq!(client.call_for_code(heartbeat("c", from_start)).await, response::SUCCESS);
+    let mut other = f.client().await;
+    other.call_ok(heartbeat("other", consumer("G", &[("U", "*", 0)]))).await;
     assert_eq!(
         client.call_for_code(offset_query("G")).await,
         response::QUERY_NOT_FOUND,
         "its consumers start at the beginning"
     );
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn added_topic_starts_where_its_own_subscribers_ask() {
+    let f = Fixture::start().await;
+    let mut producer = f.client().await;
+    let broker = &f.broker.context.broker;
+    let mut expiring = Topic::new("T", 2, 6);
+    expiring.attributes.insert(RETENTION_MS.into(), "1000".into());
+    store_topic(broker, expiring).await.unwrap();
+    store_topic(broker, Topic::new("U", 1, 6)).await.unwrap();
+    send_to(&mut producer, 1).await;
+    broker.retention().request_scan().unwrap();
+    f.wait_until(|f| f.group.store().queue("T", 1).is_some_and(|queue| queue.min_offset() == 1)).await;
+    store_topic(broker, Topic::new("T", 2, 6)).await.unwrap();
+
+    let deploy = async |group, consume_from_where, consume_type| {
+        let mut new = f.client().await;
+        let added = consumer(group, &[("T", "*", 0), ("U", "*", 0)]);
+        new.call_ok(heartbeat("new", ConsumerData { consume_from_where, consume_type, ..added })).await;
+        let mut old = f.client().await;
+        old.call_ok(heartbeat("old", consumer(group, &[("U", "*", 0)]))).await;
+        [new, old]
+    };
+    let _first = deploy("first", ConsumeFromWhere::FirstOffset, ConsumeType::Passively).await;
+    let _time = deploy("time", ConsumeFromWhere::Timestamp, ConsumeType::Passively).await;
+    let [mut puller, _old] = deploy("pull", ConsumeFromWhere::LastOffset, ConsumeType::Actively).await;
+    // The steward goes through the consumer groups in the order of their names, so this one comes last.
+    let _last = deploy("z", ConsumeFromWhere::LastOffset, ConsumeType::Passively).await;
+    f.wait_until(|f| f.state.offsets.get("z", "T", 1) == Some(1)).await;
+    for group in ["first", "time", "pull"] {
+        assert_eq!(first_offset(&mut producer, group).await, None, "{group}");
+    }
+    assert_eq!(puller.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await, 0);
+    f.wait_until(|f| f.state.offsets.get("pull", "T", 1) == Some(1)).await;
     f.stop().await;
 }

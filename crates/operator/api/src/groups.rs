@@ -319,6 +319,9 @@ pub struct Group {
     /// True if there are so many deferred messages that consumers wait instead of deferring more.
     #[serde(default)]
     pub is_deferring_suspended: bool,
+    /// The topics for which the consumers have more different filters than the broker can record.
+    #[serde(default)]
+    pub topics_with_too_many_filters: Vec<String>,
     /// One list of client ids for each set of consumers with equal subscriptions; empty if all agree.
     pub conflicts: Vec<Vec<String>>,
     /// The topics whose permission keeps consumers from reading.

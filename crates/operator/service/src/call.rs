@@ -409,6 +409,8 @@ pub(crate) struct MemberReport {
     pub(crate) stalls: Vec<Stall>,
     #[serde(default)]
     pub(crate) certificate_faults: Vec<String>,
+    #[serde(default)]
+    pub(crate) ignored_settings: Vec<crate::node::IgnoredSetting>,
     pub(crate) history: Vec<Throughput>,
     pub(crate) archive: Option<Archive>,
     #[serde(default)]

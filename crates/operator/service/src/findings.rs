@@ -16,7 +16,7 @@ use raftmq_message::topic::{RETRY_PREFIX, retry_topic};
 use crate::archive;
 use crate::call::MemberReport;
 use crate::disks;
-use crate::node::NodeParts;
+use crate::node::{IgnoredSetting, NodeParts};
 
 /// The overview names this many consumer groups.
 pub(crate) const OVERVIEW_GROUPS_MAX: usize = 10;
@@ -115,6 +115,7 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         found.push(Finding::new(Warning, text, tr!("finding-broker-page-counts-them-by")));
     }
     found.extend(archive::findings(broker, reports));
+    found.extend(of_ignored_settings(reports));
     let hold = leader.and_then(|leader| leader.retention_hold.as_deref());
     let hold = hold.filter(|hold| !is_routine_hold(hold));
     if hold == Some(PAUSED_HOLD) {
@@ -155,6 +156,23 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
             .map(|change| Finding::new(Info, change, tr!("finding-change-completes-by-itself-once"))),
     );
     found
+}
+
+/// Reports each value that nodes were started with and that their broker group does not use.
+fn of_ignored_settings(reports: &[Arc<MemberReport>]) -> Vec<Finding> {
+    let mut nodes_by_setting: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for report in reports {
+        for setting in &report.ignored_settings {
+            nodes_by_setting.entry(setting).or_default().insert(report.node);
+        }
+    }
+    let findings =
+        nodes_by_setting.into_iter().map(|(IgnoredSetting { key, given, actual, command }, nodes)| {
+            let nodes = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
+            let text = tr!("finding-setting-is-ignored", key, actual, given, nodes);
+            Finding::new(Warning, text, tr!("finding-setting-is-ignored-remedy", command))
+        });
+    findings.collect()
 }
 
 fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>>) -> Vec<Finding> {
@@ -432,6 +450,9 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
             tr!("finding-finish-deployment-or-run-raftmq"),
         ));
     }
+    found.extend(group.topics_with_too_many_filters.iter().map(|topic| {
+        Finding::new(Warning, tr!("finding-too-many-filters", topic), tr!("finding-too-many-filters-remedy"))
+    }));
     let is_dropped = |queue: &&QueueProgress| {
         queue.lag > 0
             && queue.lite_topic.is_none()
@@ -633,6 +654,12 @@ mod tests {
             let oldest = Transaction { has_producer, ..Transaction::default() };
             assert_eq!(of_open_transaction(&oldest, now_ms).is_some(), is_reported);
         }
+    }
+
+    #[test]
+    fn filters_beyond_the_limit_are_reported() {
+        let text = cause(&[0], |group| group.topics_with_too_many_filters.push("T".into()));
+        assert!(text.contains("more different filters for T"), "{text}");
     }
 
     #[test]

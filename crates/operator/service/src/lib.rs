@@ -57,6 +57,6 @@ mod vanished;
 pub use cluster::Admin;
 pub use layout::{GroupRecord, Layout, NodeRecord, PORT_STRIDE, is_plain_name};
 pub use missed_users::{MissedUsers, Testimony, UserLag};
-pub use node::{NodeMember, NodeParts, SettingCatalog, reachable_address};
+pub use node::{IgnoredSetting, NodeMember, NodeParts, SettingCatalog, reachable_address};
 pub use permissions::Caller;
 pub use routes::routed_brokers;

@@ -7,6 +7,7 @@ use raftmq_access::AccessControl;
 use raftmq_api::Setting;
 use raftmq_front::BrokerServer;
 use raftmq_world::World;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::layout::{Layout, NodeRecord};
@@ -83,6 +84,17 @@ pub trait NodeMember: Send + Sync {
     fn witnessed_changes(&self) -> Option<MissedUsers>;
 }
 
+/// A value from a node's settings file, flags or environment that its broker group does not use.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub struct IgnoredSetting {
+    pub key: String,
+    pub given: String,
+    /// The broker group's value.
+    pub actual: String,
+    /// The command that applies the given value.
+    pub command: String,
+}
+
 /// Knows the keys, defaults and meanings of settings.
 pub trait SettingCatalog: Send + Sync {
     /// Returns the settings that this node has read at its start.
@@ -90,6 +102,9 @@ pub trait SettingCatalog: Send + Sync {
 
     /// Describes a broker's setting, given in RocketMQ's notation. `is_stored` is true if the value is in the broker's log.
     fn of_broker(&self, name: &str, value: &str, is_stored: bool) -> Option<Setting>;
+
+    /// Compares a broker's setting, given in RocketMQ's notation, with the value that this node has read at its start.
+    fn ignored(&self, name: &str, value: &str) -> Option<IgnoredSetting>;
 
     /// Converts a key and a value to RocketMQ's notation.
     ///

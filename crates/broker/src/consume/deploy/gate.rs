@@ -24,6 +24,14 @@ pub(crate) struct Reading<'a> {
     pub(crate) filter: &'a Filter,
 }
 
+/// A filter that counts for a consumer group, whether or not one of its consumers has registered with this member.
+pub(crate) struct RecordedFilter {
+    pub(crate) filter: Filter,
+    departure: Option<Departure>,
+    /// See [`ContestedFilter::stand_in`].
+    is_stand_in: bool,
+}
+
 pub(crate) struct Gate {
     replica: Arc<Replica>,
     pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
@@ -146,12 +154,17 @@ impl Gate {
         Sieve { rivals: Vec::new(), retries: self.is_upgraded().then(|| (filter, self.deferral(group))) }
     }
 
-    /// Returns the filters that the log has for a consumer group in a topic, each with the departure of its last consumer.
-    pub(crate) fn recorded_filters(&self, group: &str, topic: &str) -> Vec<(Filter, Option<Departure>)> {
+    /// Returns the filters that the log has for a consumer group in a topic.
+    pub(crate) fn recorded_filters(&self, group: &str, topic: &str) -> Vec<RecordedFilter> {
         let deployment = self.replica.state().deployments.get(group);
         let recorded = deployment.iter().flat_map(|deployment| &deployment.filters);
         let parse = |known: &ContestedFilter| {
-            Some((self.filters.parse(&known.expression, Some(&known.expression_type)).ok()?, known.departure))
+            let is_stand_in = known.is_stand_in();
+            let filter = match is_stand_in {
+                true => Filter::All,
+                false => self.filters.parse(&known.expression, Some(&known.expression_type)).ok()?,
+            };
+            Some(RecordedFilter { filter, departure: known.departure, is_stand_in })
         };
         recorded.filter(|known| known.topic == topic).filter_map(parse).collect()
     }
@@ -159,19 +172,23 @@ impl Gate {
     /// `may_retry` is true if the reader's messages may arrive later as retries.
     fn rivals(&self, reading: Reading<'_>, parties: &[Arc<Subscriptions>], may_retry: bool) -> Vec<Rival> {
         let Reading { group, topic, queue_id, filter: own } = reading;
-        let state = self.replica.state();
-        let running = parties.iter().filter_map(|party| party.filter(topic)).filter(|filter| *filter != own);
-        let mut filters: Vec<_> = running.map(|filter| (filter.clone(), None)).collect();
-        for (filter, departure) in self.recorded_filters(&group.name, topic) {
-            if filter != *own && filters.iter().all(|(other, _)| *other != filter) {
-                filters.push((filter, departure));
-            }
-        }
-        let is_child =
-            || matches!(QueueKind::of(state, topic, queue_id), QueueKind::LiteTopic | QueueKind::LightQueue);
-        let rivals = filters.into_iter().filter_map(|(filter, departure)| {
+        let running: Vec<_> = parties.iter().filter_map(|party| party.filter(topic)).collect();
+        let mut filters = self.recorded_filters(&group.name, topic);
+        filters.retain(|known| !running.contains(&&known.filter));
+        filters.extend(running.into_iter().filter(|filter| *filter != own).map(|filter| RecordedFilter {
+            filter: filter.clone(),
+            departure: None,
+            is_stand_in: false,
+        }));
+        let is_child = || {
+            let kind = QueueKind::of(self.replica.state(), topic, queue_id);
+            matches!(kind, QueueKind::LiteTopic | QueueKind::LightQueue)
+        };
+        let others = filters.into_iter().filter(|known| known.filter != *own);
+        let rivals = others.filter_map(|RecordedFilter { filter, departure, is_stand_in }| {
             let verdict = match departure {
-                None if !may_retry || is_child() => Verdict::Wait,
+                // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.
+                None if is_child() || !may_retry && !is_stand_in => Verdict::Wait,
                 // The messages of children have no retries, and there is no consumer left to wait for.
                 Some(_) if is_child() => return None,
                 _ => self.deferral(&group.name),

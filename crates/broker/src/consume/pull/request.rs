@@ -253,7 +253,11 @@ impl PullValidator {
         if version.is_none() && self.gate.is_independent(group, topic) {
             return None;
         }
-        self.gate.subscriptions.audience(group, Some(connection))
+        // A pull that brings its filter is served before any heartbeat, and the filters in the log count for it too.
+        self.gate
+            .subscriptions
+            .audience(group, Some(connection))
+            .or_else(|| version.is_none().then(Audience::default))
     }
 
     fn sieve_of(&self, reading: Reading<'_>, audience: Option<&Audience>) -> Option<Box<Sieve>> {

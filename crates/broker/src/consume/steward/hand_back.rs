@@ -55,7 +55,7 @@ pub(super) async fn hand_back<C: Connection>(
 /// group, and the last ones of the lane. It is empty if nobody knows what the consumers want.
 fn wanted_by(gate: &Gate, queue: &PopQueue, takers: &Takers) -> Vec<Filter> {
     let recorded = [&queue.group, takers.group()].map(|group| gate.recorded_filters(group, &queue.topic));
-    let recorded = recorded.into_iter().flatten().map(|(filter, _)| filter);
+    let recorded = recorded.into_iter().flatten().map(|known| known.filter);
     recorded.chain(takers.filters_of(&queue.topic).cloned()).collect()
 }
 

@@ -5,18 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_raft::Purpose;
-use raftmq_store::Boundary;
 use tokio::time::Instant;
 
+use super::added_topics::begin_added_topics;
+use super::filters::{contested_filters, forget_passed_filters, running_flags};
 use super::inherited::Inherited;
 use super::parts::StewardParts;
-use crate::clients::{Audience, Connection, ConsumeFromWhere, SubscriptionLookup, Subscriptions};
-use crate::consume::offsets::{initial_offset, split_into_batches};
+use crate::clients::{Audience, Connection, SubscriptionLookup, Subscriptions};
+use crate::consume::offsets::split_into_batches;
 use crate::consume::owed::topics_of;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
-use crate::queue::queues::QueueLookup;
-use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
 use crate::state::{
     ContestedFilter, Departure, Deployment, Deployments, FloorCommand, NamedCommand, OffsetCommit,
@@ -25,18 +24,10 @@ use crate::state::{
 
 /// A consumer has left once it has been away for this long. Before that, it may only be connecting again.
 const ABSENCE_TIME: Duration = Duration::from_secs(5);
-/// A filter is remembered for at least this long after its last consumer has left.
-const DEPARTURE_MS_MIN: i64 = 30_000;
-/// The remembered filters of one consumer group have at most this many bytes. Further ones count only while they run.
-const FILTER_BYTES_MAX: usize = 32 * 1024;
 /// A consumer that is being drained has shown its queues by its pulls after this time.
 const DRAIN_TIME_MIN: Duration = Duration::from_secs(2);
 /// After this time, it loses its queues even if it has not finished.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(60);
-/// The steward notices a new topic within this time.
-const NOTICE_MS_MAX: i64 = 2000;
-/// Clients that start at a time begin this long ago by default.
-const DEFAULT_START_AGE_MS: i64 = 1_800_000;
 
 /// The steward's memory of consumers during one term.
 pub(super) struct Watch {
@@ -113,7 +104,9 @@ impl Watch {
                 if parties.len() > 1 { since_ms.or(Some(now_ms)) } else { since_ms.filter(|_| !knows_all) };
             // The end of a lane needs the last filters of its consumers, which have usually stopped by then.
             let keeps_filters = group.lane().is_some() && state.lanes.family_of(name).is_some();
-            if !is_broadcasting && (keeps_filters || !group.is_ended_lane()) {
+            // A broadcasting consumer may only be the first of its consumer group to register with a new leader.
+            let has_only_broadcasters = is_broadcasting && knows_all;
+            if !has_only_broadcasters && (keeps_filters || !group.is_ended_lane()) {
                 after.filters = contested_filters(&before.filters, parties, keeps_filters);
                 note_departures(parts.replica, &mut after.filters, parties, &mut clocks, knows_all);
             }
@@ -127,7 +120,7 @@ impl Watch {
             }
             after.drained.sort_unstable();
             self.since.insert(name.to_owned(), clocks.present);
-            forget_settled_topics(parts, &mut after, parties, keeps_filters).await?;
+            forget_passed_filters(parts, &mut after, parties, keeps_filters).await?;
         }
         let command = match after.is_over() {
             true => state.deployments.has(name).then(|| NamedCommand::Delete { name: name.to_owned() }),
@@ -170,52 +163,6 @@ impl Watch {
     }
 }
 
-fn disagree_on(parties: &[Arc<Subscriptions>], topic: &str) -> bool {
-    let mut filters = parties.iter().filter_map(|party| party.filter(topic));
-    filters.next().is_some_and(|first| filters.any(|other| other != first))
-}
-
-fn is_running(known: &ContestedFilter, parties: &[Arc<Subscriptions>]) -> bool {
-    let mut subscriptions = parties.iter().filter_map(|party| party.get(&known.topic));
-    subscriptions.any(|own| {
-        own.data.expression == known.expression && own.data.expression_type == known.expression_type
-    })
-}
-
-/// Returns the known filters together with the running ones of the same topics, and of the topics on which parties disagree.
-/// With `keeps_all`, it has those of all topics.
-fn contested_filters(
-    known: &[ContestedFilter],
-    parties: &[Arc<Subscriptions>],
-    keeps_all: bool,
-) -> Vec<ContestedFilter> {
-    let mut filters = known.to_vec();
-    let size = |filter: &ContestedFilter| {
-        filter.topic.len() + filter.expression.len() + size_of::<ContestedFilter>()
-    };
-    let mut bytes: usize = filters.iter().map(size).sum();
-    for own in parties.iter().flat_map(|party| party.all()).filter(|own| own.filter.is_ok()) {
-        let topic = &own.data.topic;
-        let mut of_topic = filters.iter().filter(|known| known.topic == *topic).peekable();
-        let is_contested =
-            keeps_all && !is_retry_queue(topic) || of_topic.peek().is_some() || disagree_on(parties, topic);
-        let is_known = |known: &ContestedFilter| {
-            known.expression == own.data.expression && known.expression_type == own.data.expression_type
-        };
-        if is_contested && !of_topic.any(is_known) {
-            let new = ContestedFilter {
-                topic: topic.clone(),
-                expression_type: own.data.expression_type.clone(),
-                expression: own.data.expression.clone(),
-                departure: None,
-            };
-            bytes += size(&new);
-            filters.extend((bytes <= FILTER_BYTES_MAX).then_some(new));
-        }
-    }
-    filters
-}
-
 /// `knows_all` is false while a running consumer may not have registered with this leader yet.
 fn note_departures(
     replica: &Replica,
@@ -224,8 +171,9 @@ fn note_departures(
     clocks: &mut Clocks,
     knows_all: bool,
 ) {
-    for known in filters {
-        if is_running(known, parties) {
+    let running = running_flags(filters, parties);
+    for (known, is_running) in filters.iter_mut().zip(running) {
+        if is_running {
             known.departure = None;
         } else if known.departure.is_none() {
             let absent = Waited::Filter { topic: known.topic.clone(), expression: known.expression.clone() };
@@ -235,36 +183,6 @@ fn note_departures(
             });
         }
     }
-}
-
-/// Removes the filters of the topics on which the consumers agree, once they have passed all that was owed to other filters.
-/// With `keeps_last`, the filters that have run last stay.
-async fn forget_settled_topics<C: Connection>(
-    parts: &StewardParts<'_, C>,
-    deployment: &mut Deployment,
-    parties: &[Arc<Subscriptions>],
-    keeps_last: bool,
-) -> Result<(), Error> {
-    let old_ms = parts.replica.group().clock().now_ms() - DEPARTURE_MS_MIN;
-    let topics: BTreeSet<_> = deployment.filters.iter().map(|known| known.topic.clone()).collect();
-    for topic in topics.into_iter().filter(|topic| !disagree_on(parties, topic)) {
-        let absent =
-            deployment.filters.iter().filter(|known| known.topic == topic && !is_running(known, parties));
-        let departures: Option<Vec<_>> =
-            absent.map(|known| known.departure.filter(|left| left.time_ms <= old_ms)).collect();
-        let Some(departures) = departures else { continue };
-        let is_running_now = parties.iter().any(|party| party.get(&topic).is_some());
-        if keeps_last && (departures.is_empty() || !is_running_now) {
-            continue;
-        }
-        let last = departures.iter().map(|left| left.physical_offset).max().unwrap_or(0);
-        if parts.has_passed(&deployment.group, &topic, last).await? {
-            deployment
-                .filters
-                .retain(|known| known.topic != topic || keeps_last && is_running(known, parties));
-        }
-    }
-    Ok(())
 }
 
 /// Returns true if a consumer has pulled or popped messages that it has not finished.
@@ -283,44 +201,4 @@ fn has_messages<C: Connection>(parts: &StewardParts<'_, C>, group: &str, client_
     let mut topics = names.iter().filter_map(|name| state.topics.get(name));
     leases.iter().any(|(.., leases)| leases.leases().any(|lease| lease.terms.owner == owner))
         || topics.any(|topic| (0..topic.read_queues).any(|queue_id| is_unfinished(&topic.name, queue_id)))
-}
-
-/// Fixes where a consumer group starts in the topics to which only some consumers subscribe. Clients give queues of such a topic
-/// to the other consumers too, and whoever reads these queues later would start at their ends.
-async fn begin_added_topics<C: Connection>(
-    parts: &StewardParts<'_, C>,
-    leadership: &Leadership,
-    group: &str,
-    audience: &Audience,
-) -> Result<(), Error> {
-    let now_ms = parts.replica.group().clock().now_ms();
-    let from_where = audience.settings.from_where;
-    let since_ms = match from_where {
-        ConsumeFromWhere::FirstOffset => 0,
-        ConsumeFromWhere::Timestamp => now_ms - DEFAULT_START_AGE_MS,
-        _ => now_ms - NOTICE_MS_MAX,
-    };
-    let memory_bytes = parts.memory_bytes;
-    for topic in parts.topics_of(group) {
-        if audience.subscribes_to(&topic.name)
-            && audience.parties.iter().any(|party| party.get(&topic.name).is_none())
-        {
-            let reader = group.to_owned();
-            let name = topic.name.clone();
-            let start = move |queues: &QueueLookup, queue_id: u32| {
-                let by_time = queues.offset_at_time(&name, queue_id, since_ms, Boundary::Lower).unwrap_or(0);
-                queues
-                    .lane_start(&reader, &name, queue_id)
-                    .or_else(|| {
-                        initial_offset(queues.new_group_queue(&name, queue_id.cast_signed()), memory_bytes)
-                    })
-                    .or_else(|| {
-                        Some(queues.first_unseen_offset(&reader, &name, queue_id.cast_signed())?.min(by_time))
-                    })
-                    .unwrap_or(by_time)
-            };
-            parts.begin_queues(leadership, group, &topic, start).await?;
-        }
-    }
-    Ok(())
 }

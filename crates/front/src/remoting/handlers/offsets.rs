@@ -49,10 +49,7 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
         context.replica.wait_until_visible().await;
         context.leader_term()?;
         let memory_bytes = context.process.world.memory_bytes;
-        // Given "not found", a consumer configured to start at the queue's end would skip all messages in the queue. So for such
-        // a consumer, also look for the first message that its group has not seen.
-        let consume_settings = context.broker.clients().consume_settings(group).unwrap_or_default();
-        let starts_at_end = consume_settings.from_where.is_queue_end() && !topic.starts_with(RETRY_PREFIX);
+        let starts_at_end = context.broker.clients().starts_at_queue_end(group, topic);
         let lookup = context.run_patient_lookup(move |context| {
             let queues = context.broker.queues();
             let topic = &header.topic;
@@ -62,10 +59,14 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
                 .and_then(|id| queues.lane_start(&header.consumer_group, topic, id));
             let first =
                 of_lane.or_else(|| initial_offset(queues.new_group_queue(topic, queue_id), memory_bytes));
-            if first.is_some() || !starts_at_end {
+            if first.is_some() || topic.starts_with(RETRY_PREFIX) {
                 return first;
             }
-            queues.first_unseen_offset(&header.consumer_group, topic, queue_id)
+            // Given "not found", a consumer that starts at the end would skip the messages that its consumer group has not
+            // seen. Any other consumer may also want the older ones, so it gets only an answer that skips nothing.
+            let unseen = queues.first_unseen_offset(&header.consumer_group, topic, queue_id)?;
+            let stored = queues.offset_bounds(topic, queue_id.cast_unsigned());
+            (starts_at_end || unseen <= stored.0).then_some(unseen)
         });
         first = lookup.await?;
     }
@@ -153,6 +154,7 @@ pub(crate) async fn max_offset(
     context.leader_term()?;
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
     let end = queue_bounds(context, &topic, queue_id).1;
+    context.broker.clients().note_end_query(channel.id, &topic);
     if let Ok(queue_id) = u32::try_from(queue_id) {
         context.broker.note_offset_query(channel.id, &topic, queue_id, end);
     }

@@ -50,7 +50,7 @@ async fn probe_of(
     let state = &context.state;
     let group = header.consumer_group;
     if context.replica.popping_group(&group, &header.topic).is_err() || state.unused_groups.has(&group) {
-        Box::pin(context.create_group(&group)).await?;
+        Box::pin(context.create_group_for(&group, Some(&header.topic))).await?;
     }
     let filter = context
         .broker

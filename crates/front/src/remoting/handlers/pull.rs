@@ -73,7 +73,7 @@ pub(crate) async fn serve_pull(
         None => {
             context.leader_term()?;
             before_waiting();
-            match context.create_group(&header.consumer_group).await {
+            match context.create_group_for(&header.consumer_group, Some(&header.topic)).await {
                 // Reading needs no disk space, so the group gets the default settings until it can be stored.
                 Err(refusal) if refusal.reason == RefusalReason::DiskFull => {
                     Arc::new(SubscriptionGroup::new(&*header.consumer_group))

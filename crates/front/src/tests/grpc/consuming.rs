@@ -43,6 +43,41 @@ async fn message_is_retried_under_its_own_topic_and_becomes_a_dead_letter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_group_that_is_created_for_fifo_topics_alone_is_orderly() {
+    let (fixture, client) = start_with_topic(|_| ()).await;
+    let mut fifo = Topic::new("Fifo", 1, 6);
+    fifo.attributes.insert("message.type".into(), "FIFO".into());
+    store_topic(&fixture.broker.context.broker, fifo).await.unwrap();
+    let is_orderly = |group| fixture.state.groups.get(group).unwrap().consume_message_orderly;
+    for (group, topics, expected) in
+        [("alone", &["Fifo"][..], true), ("mixed", &["Fifo", "T"], false), ("G", &["Fifo"], false)]
+    {
+        let entry = |topic: &&str| pb::SubscriptionEntry { topic: named(topic), expression: None };
+        let subscriptions = topics.iter().map(entry).collect();
+        let subscription = pb::Subscription { group: named(group), subscriptions, ..Default::default() };
+        let consumer = GrpcClient::connect(&fixture.broker, group).await;
+        let pub_sub = pb::settings::PubSub::Subscription(subscription);
+        let (_stream, settings) = consumer.open_telemetry(pb::ClientType::PushConsumer, pub_sub).await;
+        let Some(pb::settings::PubSub::Subscription(answer)) = settings.pub_sub else { panic!("{group}") };
+        fixture.wait_until(|fixture| fixture.state.groups.has(group)).await;
+        assert_eq!([answer.fifo(), is_orderly(group)], [expected; 2], "{group}");
+    }
+
+    // Rust's client names its topic only in a receive.
+    let subscription = pb::Subscription { group: named("late"), ..Default::default() };
+    let pub_sub = pb::settings::PubSub::Subscription(subscription);
+    let _stream = client.open_telemetry(pb::ClientType::SimpleConsumer, pub_sub).await;
+    let receive = pb::ReceiveMessageRequest {
+        group: named("late"),
+        message_queue: queue("Fifo", -1),
+        ..receive_for(Duration::from_millis(100))
+    };
+    assert_eq!(client.try_receive(&receive).await.0, Code::MessageNotFound);
+    assert!(is_orderly("late"));
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn orderly_queue_goes_on_after_its_consumer_gives_a_message_up() {
     let (fixture, client) = start_with_topic(|group| group.consume_message_orderly = true).await;
     let (_stream, settings) = client.open_push_consumer().await;

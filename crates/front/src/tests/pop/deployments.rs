@@ -146,6 +146,88 @@ async fn consumer_without_retries_waits_and_a_rollback_leaves_its_messages_owed_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recorded_filters_hold_a_pull_back_before_any_consumer_has_registered() {
+    let (f, _) = start_with(&["refund", "paid"]).await;
+    let _old = Puller::join(&f, "G", "old", &[("T", "paid")]).await;
+    let _new = Puller::join(&f, "G", "new", &[("T", "paid || refund")]).await;
+    f.wait_until(|f| f.state.deployments.has("G")).await;
+    let f = f.restart().await;
+    let answer = f.client().await.call(pull("T", 0, 0, "paid")).await;
+    assert_eq!((PullResponse::decode(&answer).unwrap().next_begin_offset, answer.body.len()), (0, 0));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcasting_consumer_does_not_make_the_others_skip() {
+    let (f, _) = start_with(&["refund", "paid"]).await;
+    let mut old = Puller::join(&f, "G", "old", &[("T", "paid")]).await;
+    let _new = Puller::join(&f, "G", "new", &[("T", "paid || refund")]).await;
+    let message_model = raftmq_remoting::body::MessageModel::Broadcasting;
+    let mut stray = f.client().await;
+    stray
+        .call_ok(heartbeat("stray", ConsumerData { message_model, ..consumer("G", &[("T", "paid", 1)]) }))
+        .await;
+    assert_eq!(old.pull("T", 0, 0).await, (vec![], 0));
+    f.wait_until(|f| f.state.deployments.get("G").is_some_and(|known| known.filters.len() == 2)).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_for_a_filter_beyond_the_limit_is_deferred_after_its_consumer_has_left() {
+    let (f, mut producer) = start_with(&["paid"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "paid")]).await;
+    let mut large = Vec::new();
+    for version in 0..20 {
+        let filter = format!("{} || refund-{version}", "x".repeat(7000));
+        large.push(Puller::push(&f, "G", &format!("pod-{version}"), &[("T", &filter)]).await);
+    }
+    let stand_ins = |f: &Fixture| f.state.deployments.get("G").unwrap_or_default().topics_with_stand_in();
+    f.wait_until(|f| stand_ins(f) == ["T"]).await;
+    let new = Puller::push(&f, "G", "new", &[("T", &format!("{} || refund", "y".repeat(7000)))]).await;
+    producer.store(&["refund"]).await;
+    drop((new, large));
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").len() == 1).await;
+    assert_eq!(old.pull("T", 0, 0).await, (vec!["paid".into()], 2));
+    old.commit("T", 2).await;
+    assert_eq!(lag(&f, "G"), 1);
+    drop(old);
+    let mut again = Puller::push(&f, "G", "again", &[("T", "refund")]).await;
+    assert_eq!(again.collect("%RETRY%G", 0, 1).await, ["refund"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn departed_filter_is_forgotten_once_it_is_passed_although_others_still_disagree() {
+    use raftmq_broker::state::{ContestedFilter, Departure, Deployment, Deployments, NamedCommand};
+
+    let (f, _) = start_with(&["gone"]).await;
+    let mut one = Puller::push(&f, "G", "one", &[("T", "one")]).await;
+    let _other = Puller::push(&f, "G", "other", &[("T", "other")]).await;
+    let departed = |expression: &str, physical_offset| ContestedFilter {
+        topic: "T".into(),
+        expression_type: "TAG".into(),
+        expression: expression.into(),
+        departure: Some(Departure { physical_offset, time_ms: 0 }),
+    };
+    let filters = |f: &Fixture| {
+        let known = f.state.deployments.get("G").unwrap_or_default();
+        Vec::from_iter(known.filters.iter().map(|known| known.expression.clone()))
+    };
+    f.wait_until(|f| filters(f) == ["one", "other"]).await;
+    let mut deployment = Deployment::clone(&f.state.deployments.get("G").unwrap());
+    deployment
+        .filters
+        .extend([departed("passed", 0), departed("gone", f.group.store().dispatched_physical_offset())]);
+    f.broker.context.replica.change_table::<Deployments>(&NamedCommand::Put(deployment)).await.unwrap();
+    f.wait_until(|f| filters(f) == ["one", "other", "gone"]).await;
+    assert_eq!(one.pull("T", 0, 0).await, (vec![], 1));
+    one.commit("T", 1).await;
+    f.wait_until(|f| filters(f) == ["one", "other"]).await;
+    assert_eq!(lag(&f, "G"), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_of_offsets_includes_the_retries_that_wait_are_due_or_are_in_flight() {
     let (f, mut client) = start_with(&["waiting", "in flight", "consumed", "due"]).await;
     let broker = &f.broker.context.broker;

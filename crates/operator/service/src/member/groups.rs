@@ -248,6 +248,12 @@ impl LocalMember {
             lanes: self.lanes_of(name),
             drains: self.drains_of(&group),
             is_deferring_suspended: !self.state().deferred.has_room(name),
+            topics_with_too_many_filters: self
+                .state()
+                .deployments
+                .get(name)
+                .unwrap_or_default()
+                .topics_with_stand_in(),
             conflicts: broker.clients().subscription_conflicts(name),
             unreadable_topics: topics
                 .iter()

@@ -43,6 +43,7 @@ impl LocalMember {
         let member = self.node.members().into_iter().find(|member| member.broker_name() == self.name());
         let obstacle = member.and_then(|member| member.obstacle());
         let disk_full = self.broker().replica().store().check_disk_space().err();
+        let ignored_settings = if status.ready { self.ignored_settings() } else { Vec::new() };
         MemberReport {
             node: status.node_id,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -65,6 +66,7 @@ impl LocalMember {
             losses: losses.map(|loss| (loss.group, loss.messages)).collect(),
             stalls: self.broker().replica().tasks().stalls(),
             certificate_faults: (self.node.certificate_faults)(),
+            ignored_settings,
             archive: self.archive_report(),
             archive_settings: self.archive_settings(),
             history: self.history.lock().throughput(),

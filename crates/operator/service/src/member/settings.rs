@@ -7,6 +7,7 @@ use serde_json::json;
 use super::local::{LocalMember, problem_of};
 use crate::definitions::Definitions;
 use crate::journal_entry::{Content, RecordedChange, SETTING_SUBJECT};
+use crate::node::IgnoredSetting;
 
 impl LocalMember {
     /// Returns each setting of the broker group, with true if an operator has changed it at run time.
@@ -21,6 +22,16 @@ impl LocalMember {
     pub(super) fn settings(&self) -> Page<Setting> {
         let of_broker = |(setting, _)| Setting { brokers: vec![self.name().to_owned()], ..setting };
         Page::whole(self.described_settings().into_iter().map(of_broker).collect())
+    }
+
+    /// Returns the values that this node was started with and that the broker group does not use.
+    pub(super) fn ignored_settings(&self) -> Vec<IgnoredSetting> {
+        // A new broker group takes the settings file's values before it creates its first topic.
+        if self.state().topics.count() == 0 {
+            return Vec::new();
+        }
+        let settings = self.server.settings();
+        settings.values().filter_map(|(name, value)| self.node.settings.ignored(name, &value)).collect()
     }
 
     /// Returns the values that the journal has for the whole cluster.

@@ -1,0 +1,47 @@
+//! Gives a consumer group its offsets in the topics to which only some of its consumers subscribe.
+//!
+//! Clients give queues of such a topic to the other consumers too, which never read them. A consumer that starts at the end and
+//! takes these queues over later would skip what has arrived during the deployment. Any other consumer chooses its own start.
+
+use raftmq_store::Boundary;
+
+use super::parts::StewardParts;
+use crate::clients::{Audience, Connection};
+use crate::consume::offsets::initial_offset;
+use crate::error::Error;
+use crate::leader::Leadership;
+use crate::queue::queues::QueueLookup;
+
+/// The steward notices a new topic within this time.
+const NOTICE_MS_MAX: i64 = 2000;
+
+pub(super) async fn begin_added_topics<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &Leadership,
+    group: &str,
+    audience: &Audience,
+) -> Result<(), Error> {
+    let since_ms = parts.replica.group().clock().now_ms() - NOTICE_MS_MAX;
+    let memory_bytes = parts.memory_bytes;
+    for topic in parts.topics_of(group) {
+        let is_added = audience.parties.iter().any(|party| party.get(&topic.name).is_none());
+        if is_added && parts.clients.starts_at_queue_end(group, &topic.name) {
+            let reader = group.to_owned();
+            let name = topic.name.clone();
+            let start = move |queues: &QueueLookup, queue_id: u32| {
+                let by_time = queues.offset_at_time(&name, queue_id, since_ms, Boundary::Lower).unwrap_or(0);
+                queues
+                    .lane_start(&reader, &name, queue_id)
+                    .or_else(|| {
+                        initial_offset(queues.new_group_queue(&name, queue_id.cast_signed()), memory_bytes)
+                    })
+                    .or_else(|| {
+                        Some(queues.first_unseen_offset(&reader, &name, queue_id.cast_signed())?.min(by_time))
+                    })
+                    .unwrap_or(by_time)
+            };
+            parts.begin_queues(leadership, group, &topic, start).await?;
+        }
+    }
+    Ok(())
+}
