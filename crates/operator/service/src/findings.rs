@@ -592,18 +592,17 @@ fn cause_of_lag(group: &Group) -> Finding {
                 holder,
                 offset
             );
-            let remedy = tr!(
-                "finding-one-consumer-hangs-message-blocks",
-                show = format!("raftmq message show {} {}/{offset}", worst.topic, worst.name()),
-                skip = format!(
-                    "raftmq offset reset {name} {} --broker {} --queue {} --to {}",
-                    worst.topic,
-                    worst.broker,
-                    worst.queue,
-                    offset + 1
-                )
-            );
-            Finding { message: message_at(worst, offset), ..Finding::new(Warning, text, remedy) }
+            let message = message_at(worst, offset);
+            let position = format!("{} {}/{offset}", worst.topic, worst.name());
+            let remedy = match message {
+                Some(_) => tr!(
+                    "finding-one-consumer-hangs-message-blocks",
+                    show = format!("raftmq message show {position}"),
+                    skip = format!("raftmq message skip {position} --group {name}")
+                ),
+                None => tr!("finding-find-out-from-consumers-logs"),
+            };
+            Finding { message, ..Finding::new(Warning, text, remedy) }
         }
         Some(_) if is_catching_up => Finding::new(
             Info,
