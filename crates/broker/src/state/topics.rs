@@ -211,9 +211,12 @@ impl Topics {
     }
 
     /// Returns the queue for a message that has waited. Nobody reads one that its topic has lost meanwhile,
-    /// and a deleted topic may return with a single queue.
+    /// and a deleted topic may return with a single queue. A priority is treated as in a send.
     pub(crate) fn remaining_queue(&self, name: &str, queue_id: i32) -> i32 {
         match self.get(name) {
+            Some(topic) if topic.has_priorities() && topic.write_queues > 0 => {
+                topic.queue_of_priority(queue_id.unsigned_abs()).cast_signed()
+            }
             Some(topic) if queue_id.unsigned_abs() < topic.queues() => queue_id,
             Some(topic) => queue_id % topic.read_queues.min(topic.write_queues).max(1).cast_signed(),
             None => 0,

@@ -96,3 +96,21 @@ async fn retry_waits_only_behind_higher_priorities() {
     assert!(client.has_nothing_to_pop(false).await);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_message_enters_the_last_write_queue_if_its_own_is_gone() {
+    use crate::tests::transactions::{COMMIT, end_header, end_transaction_request};
+    for read_queues in [2, 3] {
+        let f = Fixture::start().await;
+        let mut client = f.client().await;
+        put_three_priorities(&f).await;
+        let half = client.call_ok(send_at("2;TRAN_MSG=true;PGROUP=P", "urgent")).await;
+        let topic = f.broker.context.state.topics.get("T").unwrap();
+        let shrunk = Topic { read_queues, write_queues: 2, ..Topic::clone(&topic) };
+        store_topic(&f.broker.context.broker, shrunk).await.unwrap();
+        client.call_ok(end_transaction_request(&end_header(&half, COMMIT))).await;
+        assert!(f.broker.context.replica.wait_until_visible().await);
+        assert_eq!(f.group.store().queue("T", 1).map(|queue| queue.max_offset()), Some(1));
+        f.stop().await;
+    }
+}
