@@ -548,6 +548,39 @@ fn waiting_message_needs_the_right_to_the_topic_that_will_get_it() {
 }
 
 #[test]
+fn pages_by_key_depend_only_on_the_messages_that_the_caller_may_read() {
+    let node = SecureNode::start("--segment-size 1MiB --tls permissive");
+    let viewer = node.manage("user add viewer --role view --allow Topic:open=Sub");
+    let login = format!("Authorization: Bearer {viewer}");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let owner = node.connect(PortKind::Client, node.folder.token()).await;
+        for (number, topic) in ["closed", "open", "closed", "open", "closed"].into_iter().enumerate() {
+            for kind in ["DELAY\u{1}18", "TRAN_MSG\u{1}true\u{2}PGROUP\u{1}g"] {
+                let mut message = send(topic);
+                let keys = format!("UNIQ_KEY\u{1}{number}{}\u{2}KEYS\u{1}shared {topic}", kind.len());
+                message.ext.set("i", &format!("{kind}\u{2}{keys}\u{2}"));
+                store(&owner, message).await;
+            }
+        }
+    });
+    for (list, path) in [("delay", "delayed-messages"), ("transaction", "transactions")] {
+        let all = format!("{list} list --key shared --json");
+        wait_until("the messages", || node.manage(&all).matches("stored_ms").count() == 5);
+        let page = |query: &str| {
+            let (_, answer) = node.http(&format!("GET /api/v1/{path}?{query}"), &login);
+            serde_json::from_str::<serde_json::Value>(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+        };
+        assert_eq!(page("limit=1&key=closed"), page("limit=1&key=unknown"));
+        for (limit, has_more) in [(1, true), (2, false)] {
+            let shared = page(&format!("limit={limit}&key=shared"));
+            assert_eq!(shared, page(&format!("limit={limit}&key=open")));
+            assert_eq!(shared["items"].as_array().unwrap().len(), limit);
+            assert_eq!(shared["after"].is_string(), has_more);
+        }
+    }
+}
+
+#[test]
 fn api_and_pages_need_a_login_and_the_rights_to_topics() {
     let node = SecureNode::start("--segment-size 1MiB --tls permissive");
     let viewer = node.manage("user add viewer --role view --allow Topic:open=Sub");

@@ -8,6 +8,7 @@
 //! | `node` | the parts of this process that operations use |
 //! | `session`, `permissions`, `turns` | the caller's permissions and share, and the audit log |
 //! | `cluster`, `fan_out` | execute an operation on all brokers that it concerns |
+//! | `keyed_lists` | pages by key that tell nothing about hidden messages |
 //! | `sender`, `outgoing_message` | send a message, and build it |
 //! | `brokers`, `polling` | find and call the members of brokers; answers that a silent peer cannot delay |
 //! | `routes` | the name servers that lack a broker |
@@ -37,6 +38,7 @@ mod fan_out;
 mod findings;
 mod history;
 mod journal_entry;
+mod keyed_lists;
 mod layout;
 mod member;
 mod merge;

@@ -9,6 +9,7 @@ use raftmq_api::{Problem, ProblemKind, Request, Service, Session};
 use serde_json::{Value, json};
 
 use crate::cluster::Admin;
+use crate::keyed_lists;
 use crate::permissions::{Caller, role_of};
 
 #[derive(Clone)]
@@ -96,7 +97,7 @@ impl CallerSession {
             _ if is_costly => admit(&|| 0)?,
             _ => {}
         }
-        let answer = self.admin.execute(request, &self.caller).await?;
+        let answer = keyed_lists::execute(&self.admin, request, &self.caller).await?;
         if let Some((access, _)) = limited.filter(|_| reads_messages) {
             self.caller.charge(Some(access), answer.to_string().len());
         }
