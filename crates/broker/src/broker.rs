@@ -156,6 +156,7 @@ impl<C: Connection> Broker<C> {
             &limits,
             env.threads.clone(),
         ));
+        let message_search = Arc::new(MessageSearch::new(replica.clone(), views.index.clone()));
         let half_message_limit = Arc::new(HalfMessageLimit::new(limits.pending_half_messages));
         let member = replica.group().clone();
         let waiting_room = WaitingRoom::new(move || member.feature_level());
@@ -264,6 +265,7 @@ impl<C: Connection> Broker<C> {
             transactions: Transactions::new(
                 replica.clone(),
                 dynamic_config.clone(),
+                message_search.clone(),
                 store_host,
                 copies_bytes,
                 half_message_limit,
@@ -278,7 +280,7 @@ impl<C: Connection> Broker<C> {
                 env,
             ),
             archiver: Archiver::new(replica.clone(), dynamic_config.clone(), env),
-            message_search: Arc::new(MessageSearch::new(replica.clone(), views.index.clone())),
+            message_search,
             group_cleaner: GroupCleaner::new(
                 replica.clone(),
                 dynamic_config.clone(),

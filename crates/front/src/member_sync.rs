@@ -39,6 +39,10 @@ use crate::{name_servers::name_server, remoting::connection};
 const NAME_SERVER_ANNOUNCED: i32 = 100_040;
 /// Request code between members: the body has the sender's [`ArchiveReport`] as JSON.
 const ARCHIVE_REPORTED: i32 = 100_050;
+/// Request code between members: the sender has passed a transaction check on to its producer.
+const CHECK_RELAYED: i32 = 100_060;
+/// The field of a check, and of [`CHECK_RELAYED`], with the queue offset of the half message.
+const HALF_OFFSET_FIELD: &str = "tranStateTableOffset";
 /// Earlier releases ignore an unknown command, but without a warning only if it names a client.
 const NO_CLIENT: [(&str, &str); 2] = [(CLIENT_CONNECTION_FIELD, "0"), (CLIENT_ADDRESS_FIELD, "0.0.0.0:0")];
 
@@ -196,8 +200,15 @@ fn forward_to_client(context: &Arc<GroupContext>, mux: &Arc<MuxSession>, mut req
         let may_ask = |client: &ClientConnection| {
             client.local_channel().is_none_or(|channel| context.may_ask(channel, &request))
         };
-        if let Some(client) = client.filter(may_ask) {
-            client.send_oneway(request);
+        let is_check = request.code == request::CHECK_TRANSACTION_STATE;
+        let checked =
+            request.ext.get(HALF_OFFSET_FIELD).filter(|_| is_check).map(|offset| offset.to_string());
+        let client = client.filter(may_ask);
+        if client.is_some_and(|client| client.send_oneway(request))
+            && let Some(offset) = checked
+        {
+            let fields = NO_CLIENT.into_iter().chain([(HALF_OFFSET_FIELD, offset.as_str())]).collect();
+            mux.send_oneway(&Command::request(CHECK_RELAYED, fields).oneway());
         }
         return;
     }
@@ -247,6 +258,11 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
                 Err(error) => {
                     tracing::warn!(member, %error, "another member's report about the archive is ignored")
                 }
+            }
+        }
+        MuxEvent::Command(command) if command.code == CHECK_RELAYED => {
+            if let Some(offset) = command.ext.get(HALF_OFFSET_FIELD).and_then(|offset| offset.parse().ok()) {
+                context.broker.transactions().count_sent_check(offset);
             }
         }
         MuxEvent::Command(command) if command.code == READ_RECORD => {

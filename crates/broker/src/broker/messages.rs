@@ -83,11 +83,11 @@ impl<C: Connection> Broker<C> {
         self.timers.read_due(after, i64::MAX, u64::MAX, max)
     }
 
-    /// Commits or rolls back the transaction with this unique key. One that is decided already stays as it is. Returns false if the
+    /// Commits or rolls back the transaction with this unique key. One that has ended already stays as it is. Returns false if the
     /// topic has no such half message. The lookup needs no memory of the send, so every leader can do it.
     ///
     /// # Errors
-    /// This member is not the leader, or the decision is not stored.
+    /// This member is not the leader, the decision is not stored, or a commit cannot deliver its message.
     pub async fn end_transaction_by_key(
         &self,
         topic: &str,

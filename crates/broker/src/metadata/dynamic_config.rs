@@ -167,8 +167,10 @@ pub struct TransactionCheckTimes {
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionSettings {
     pub times: TransactionCheckTimes,
-    /// A transaction is discarded after this many checks.
+    /// A transaction is discarded after this many checks were sent to producers.
     pub checks_max: u32,
+    /// It is also discarded if no producer can be asked for this long. No setting changes this time.
+    pub unasked_time_max: Duration,
 }
 
 impl Default for TransactionSettings {
@@ -176,7 +178,7 @@ impl Default for TransactionSettings {
     fn default() -> Self {
         let times =
             TransactionCheckTimes { first: Duration::from_secs(6), interval: Duration::from_secs(30) };
-        Self { times, checks_max: 15 }
+        Self { times, checks_max: 15, unasked_time_max: Duration::from_secs(72 * 3600) }
     }
 }
 
@@ -310,8 +312,9 @@ pub static SETTINGS: &[GroupSetting] = &[
         "The time that the broker waits before it asks the producer again about an open transaction"),
     setting!("transaction_check_max", "transactionCheckMax", transactions.checks_max,
         Number("TIMES", 0..=u32::MAX as u64),
-        "How many times the broker asks for the outcome of an open transaction. After the last check, the \
-         transaction's message is moved to `TRANS_CHECK_MAX_TIME_TOPIC`"),
+        "How many times the broker asks for the outcome of an open transaction. A check counts only if it was \
+         sent to a producer. After the last check, the transaction's message is moved to \
+         `TRANS_CHECK_MAX_TIME_TOPIC`"),
     setting!("reject_transactions", "rejectTransactionMessage", rejects_transactions, SWITCH,
         "Refuse transactional messages"),
     setting!("check_message_types", "enableTopicMessageTypeCheck", checks_message_types, SWITCH,

@@ -23,12 +23,17 @@ use crate::network::client_connection::ClientConnection;
 
 /// Asks producers for the outcome of pending half messages. Runs until the task is aborted.
 pub(crate) async fn run_transaction_checks(context: Arc<GroupContext>) {
-    while let Some(check) = context.broker.transactions().next_check().await {
-        check_with_producer(&context, &check);
+    let has_producer = |group: &str| context.broker.clients().producer_group(group).is_some();
+    while let Some(checks) = context.broker.transactions().next_checks(has_producer).await {
+        for check in checks {
+            check_with_producer(&context, &check);
+            // The connections write meanwhile, so a long batch does not fill their buffers.
+            tokio::task::yield_now().await;
+        }
     }
 }
 
-/// Selects the producer to ask for the outcome of a half message. `times` is the number of this check.
+/// Selects the producer to ask for the outcome of a half message. `times` is the turn of this check.
 ///
 /// A gRPC producer is asked itself while it is connected, as its group has all applications of the topic.
 /// Otherwise odd checks go to the producers nearest to the sender, so that strangers who join the group
@@ -62,17 +67,17 @@ fn select_producer(
     Some(producers.swap_remove(index))
 }
 
-/// Asks a producer for the outcome of a half message. If no producer is connected, does nothing, and the message is checked again
+/// Asks a producer for the outcome of a half message. If none can be reached, the check does not count, and is tried again
 /// later.
 fn check_with_producer(context: &GroupContext, check: &TransactionCheck) {
-    let Some(producer) = select_producer(context, &check.group, check.queue_offset, check.checks) else {
+    let Some(CheckMessage { unique_key, queue_offset, physical_offset, record }) = check.message() else {
+        return;
+    };
+    let Some(producer) = select_producer(context, &check.group, queue_offset, check.turn) else {
         return tracing::debug!(
             group = %check.group,
             "no producer is connected that could tell the outcome of a transaction"
         );
-    };
-    let Some(CheckMessage { unique_key, queue_offset, physical_offset, record }) = check.message() else {
-        return;
     };
     let store_host = context.config.store_host;
     let header = CheckTransactionHeader {
@@ -86,7 +91,11 @@ fn check_with_producer(context: &GroupContext, check: &TransactionCheck) {
         offset_msg_id: Some(OffsetMessageId { store_host, physical_offset }.format().to_string()),
     };
     let request = request_to_client(request::CHECK_TRANSACTION_STATE, header.to_ext());
-    producer.connection.send_oneway(request.with_body(record.freeze()).oneway());
+    let is_sent = producer.connection.send_oneway(request.with_body(record.freeze()).oneway());
+    // Another member may still drop the check, so it reports the ones that it passes on.
+    if is_sent && !matches!(*producer.connection, ClientConnection::Remote(_)) {
+        context.broker.transactions().count_sent_check(queue_offset);
+    }
 }
 
 /// Maximum number of transactions on one page of a [`TransactionReport`].
@@ -100,7 +109,7 @@ pub struct TransactionReport {
     /// Number of transactions that were committed since this member started.
     committed: u64,
     rolled_back: u64,
-    /// Number of times that a transaction became due for a check with its producer.
+    /// Number of checks that were sent to producers.
     checks: u64,
     given_up: u64,
     /// The pending transactions, the oldest first.
@@ -137,7 +146,7 @@ pub(crate) fn report(
     let from = after.map_or(0, |after| after.saturating_add(1));
     let listed = transactions.pending_transactions(group, from, REPORT_PAGE_MAX, |_| true)?;
     let pending = |of: PendingTransaction| TransactionItem {
-        next_producer: select_producer(context, &of.group, of.queue_offset, of.checks + 1)
+        next_producer: select_producer(context, &of.group, of.queue_offset, of.next_turn)
             .map(|next| next.id.to_string()),
         queue_offset: of.queue_offset,
         physical_offset: of.physical_offset,

@@ -85,18 +85,22 @@ impl ClientConnection {
         }
     }
 
-    /// Sends the client a command that needs no answer. Drops the command if too much output is buffered.
-    pub(crate) fn send_oneway(&self, mut command: Command) {
+    /// Sends the client a command that needs no answer. Returns false if the command is dropped here, for example because too
+    /// much output is buffered.
+    pub(crate) fn send_oneway(&self, mut command: Command) -> bool {
         match self {
-            Self::Local(channel) if channel.is_congested() || !channel.has_share_for(&command) => {}
+            Self::Local(channel) if channel.is_congested() || !channel.has_share_for(&command) => {
+                return false;
+            }
             Self::Local(channel) => channel.send_oneway(&mut command),
-            Self::Grpc(client) => client.send_oneway(&command),
-            Self::Remote(remote) if remote.mux.is_congested() => {}
+            Self::Grpc(client) => return client.send_oneway(&command),
+            Self::Remote(remote) if remote.mux.is_congested() => return false,
             Self::Remote(remote) => {
                 command.ext.set(CLIENT_CONNECTION_FIELD, &remote.remote_id.to_string());
                 remote.mux.send_oneway(&command);
             }
         }
+        !self.is_closed()
     }
 
     /// Returns the channel of a remoting client that is connected to this member.

@@ -132,33 +132,35 @@ impl GrpcClient {
         sent.ok_or(CallError::NoTelemetry)
     }
 
-    /// These clients have only two commands that need no answer.
-    pub(crate) fn send_oneway(&self, command: &Command) {
+    /// These clients have only two commands that need no answer. Returns true if the command was sent.
+    pub(crate) fn send_oneway(&self, command: &Command) -> bool {
         match command.code {
             request::CHECK_TRANSACTION_STATE => self.check_transaction(command),
             request::NOTIFY_UNSUBSCRIBE_LITE => {
                 let lite_topic = command.ext.get("liteTopic").unwrap_or_default().to_string();
                 let notice = pb::NotifyUnsubscribeLiteCommand { lite_topic };
                 // The client's next list of subscriptions causes another notice.
-                let _ = self.send(Telemetry::NotifyUnsubscribeLiteCommand(notice));
+                self.send(Telemetry::NotifyUnsubscribeLiteCommand(notice)).is_ok()
             }
-            _ => {}
+            _ => false,
         }
     }
 
-    fn check_transaction(&self, command: &Command) {
+    fn check_transaction(&self, command: &Command) -> bool {
         let message = stored_message(&command.body);
         // The client has proved its right for these topics only.
         let is_own = |message: &pb::Message| {
             self.state.lock().produced_topics.contains(raftmq_grpc::name_of(&message.topic))
         };
-        let Some(message) = message.filter(is_own) else { return };
+        let Some(message) = message.filter(is_own) else { return false };
         let transaction_id =
             message.system_properties.as_ref().map(|system| system.message_id.clone()).unwrap_or_default();
         let check = pb::RecoverOrphanedTransactionCommand { message: Some(message), transaction_id };
-        if let Err(error) = self.send(Telemetry::RecoverOrphanedTransactionCommand(check)) {
+        let sent = self.send(Telemetry::RecoverOrphanedTransactionCommand(check));
+        if let Err(error) = &sent {
             tracing::debug!(client = self.client_id, %error, "a producer cannot be asked about a transaction");
         }
+        sent.is_ok()
     }
 
     /// Executes an operator's request for the consumer's state, or for it to consume a message.

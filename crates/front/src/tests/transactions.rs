@@ -42,7 +42,7 @@ pub(super) fn end_transaction_request(end: &EndTransactionHeader) -> Command {
 }
 
 /// Returns a heartbeat of a producer in group P.
-fn producer_heartbeat(client: &str) -> Command {
+pub(super) fn producer_heartbeat(client: &str) -> Command {
     let producer = ProducerData { group_name: "P".into() };
     let body =
         HeartbeatData { client_id: client.into(), producer_data_set: vec![producer], ..Default::default() };
@@ -62,6 +62,13 @@ async fn pull_messages(client: &mut Client, topic: &str, count: usize) -> Vec<Ve
 /// Returns the number of messages in queue 0 of a topic.
 fn count_stored_messages(group: &Group, topic: &str) -> u64 {
     group.store().queue(topic, 0).map_or(0, |queue| queue.max_offset())
+}
+
+/// Requires that a commit fails because of an earlier rollback.
+pub(super) async fn assert_commit_is_refused(client: &mut Client, stored: &Command) {
+    let answer = client.call(end_transaction_request(&end_header(stored, COMMIT))).await;
+    assert_eq!(answer.code, response::SYSTEM_ERROR);
+    assert!(answer.remark.unwrap().contains("was rolled back"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,10 +109,11 @@ async fn transaction_is_decided_once_by_its_producer_group() {
     client.call_ok(end_transaction_request(&end_header(b, ROLLBACK))).await;
     client.call_ok(end_transaction_request(&end_header(c, 0))).await;
     client.call_ok(end_transaction_request(&good)).await;
-    // A commit or rollback of a transaction that has already ended succeeds but has no effect.
-    for late in [end_header(a, COMMIT), end_header(a, ROLLBACK), end_header(b, COMMIT)] {
+    // A commit or rollback of a transaction that has already ended has no effect. Only a commit that cannot deliver fails.
+    for late in [end_header(a, COMMIT), end_header(a, ROLLBACK), end_header(b, ROLLBACK)] {
         client.call_ok(end_transaction_request(&late)).await;
     }
+    assert_commit_is_refused(&mut client, b).await;
     client.write([end_transaction_request(&end_header(c, COMMIT)).oneway()]).await;
     client.call_ok(send("T", "last")).await;
     let mut all = pull_messages(&mut client, "T", 3).await;
@@ -137,6 +145,7 @@ fn with_frequent_checks(config: &mut BrokerConfig) {
     config.dynamic_config.transactions = TransactionSettings {
         times: TransactionCheckTimes { first: CHECK_INTERVAL, interval: CHECK_INTERVAL },
         checks_max: 3,
+        ..Default::default()
     };
 }
 
@@ -162,7 +171,7 @@ async fn producers_are_checked_until_decision_or_limit() {
         assert_eq!(record.physical_offset(), header.physical_offset);
     }
     assert_eq!(pull_messages(&mut client, TRANS_CHECK_MAX_TIME_TOPIC, 1).await, [b"unknown".to_vec()]);
-    client.call_ok(end_transaction_request(&end_header(&unknown, COMMIT))).await;
+    client.call_ok(end_transaction_request(&end_header(&unknown, ROLLBACK))).await;
 
     client.call_ok(send_half_message("known", "")).await;
     let header = CheckTransactionHeader::decode(&producer.next_request().await).unwrap();
@@ -324,5 +333,100 @@ async fn other_members_of_a_producer_group_cannot_use_up_the_checks() {
         numbers.push(record.property("TRANSACTION_CHECK_TIMES").unwrap().to_owned());
     }
     assert_eq!(numbers[0], "1");
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_sent_checks_count_and_a_late_commit_delivers_once_under_any_leader() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let server = &cluster.members[leader].0;
+    let settings =
+        [("transactionTimeOut", "0"), ("transactionCheckInterval", "50"), ("transactionCheckMax", "1")];
+    server.change_settings(&settings).await.unwrap();
+    let mut client = cluster.client(leader).await;
+    let half = client.call_ok(send_half_message("paid", "")).await;
+    let transactions = server.context.broker.transactions();
+    let pending = || transactions.pending_transactions(None, 0, 9, |_| true).unwrap().items;
+    cluster.wait_until(|_| pending().first().is_some_and(|half| half.next_turn > 2)).await;
+    assert_eq!(pending()[0].checks, 0);
+
+    let mut producer = cluster.client((leader + 1) % cluster.members.len()).await;
+    producer.call_ok(producer_heartbeat("p")).await;
+    let check = producer.next_request().await;
+    assert_eq!(RecordView::parse(&check.body).unwrap().property("TRANSACTION_CHECK_TIMES"), Some("1"));
+    assert_eq!(pull_messages(&mut client, TRANS_CHECK_MAX_TIME_TOPIC, 1).await, [b"paid".to_vec()]);
+
+    let commit = || end_transaction_request(&end_header(&half, COMMIT));
+    for _ in 0..2 {
+        client = cluster.transfer_leadership().await;
+        client.write([commit().oneway(), commit().oneway()]).await;
+        client.call_ok(commit()).await;
+    }
+    client.call_ok(send("T", "last")).await;
+    assert_eq!(pull_messages(&mut client, "T", 2).await, [b"paid".to_vec(), b"last".to_vec()]);
+    cluster.stop().await;
+}
+
+/// Commits the transaction of the given-up message at a queue offset, as an operator's resend does.
+async fn resend_given_up(f: &Fixture, offset: u64) -> Result<bool, raftmq_broker::Error> {
+    let unit = f.group.store().queue(TRANS_CHECK_MAX_TIME_TOPIC, 0).unwrap().get(offset).unwrap();
+    let copy = f.group.store().record(unit.physical_offset, unit.size).unwrap().unwrap();
+    f.broker.context.broker.transactions().commit_discarded(copy).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unasked_transaction_is_given_up_by_age_and_its_first_late_decision_is_final() {
+    let f = Fixture::start_configured(|config| {
+        with_frequent_checks(config);
+        config.dynamic_config.transactions.checks_max = 1;
+        config.dynamic_config.transactions.unasked_time_max = Duration::ZERO;
+    })
+    .await;
+    let mut client = f.client().await;
+    let mut halves = Vec::new();
+    for key in ["rolled back", "resent", "by key"] {
+        halves.push(client.call_ok(send_half_message(key, "")).await);
+    }
+    let given_up = pull_messages(&mut client, TRANS_CHECK_MAX_TIME_TOPIC, 3).await;
+    let offset_of = |key: &str| given_up.iter().position(|body| body == key.as_bytes()).unwrap() as u64;
+    client.call_ok(end_transaction_request(&end_header(&halves[0], ROLLBACK))).await;
+    assert_eq!(resend_given_up(&f, offset_of("resent")).await, Ok(true));
+
+    let f = f.restart_after(|dir| std::fs::remove_file(dir.join("dispatched")).unwrap()).await;
+    let mut client = f.client().await;
+    assert_commit_is_refused(&mut client, &halves[0]).await;
+    client.call_ok(end_transaction_request(&end_header(&halves[1], COMMIT))).await;
+    assert_eq!(f.broker.context.broker.end_transaction_by_key("T", "by key", true).await, Ok(true));
+    for offset in 0..3 {
+        assert!(matches!(
+            resend_given_up(&f, offset).await,
+            Err(raftmq_broker::Error::EndTransactionRejected(_))
+        ));
+    }
+    client.call_ok(send("T", "last")).await;
+    assert_eq!(pull_messages(&mut client, "T", 3).await, [&b"resent"[..], b"by key", b"last"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn list_is_complete_right_after_a_restart() {
+    const COUNT: usize = 5000;
+    let f = Fixture::start_configured(|config| {
+        config.dynamic_config.transactions.times.first = Duration::from_secs(3600)
+    })
+    .await;
+    let mut client = f.client().await;
+    for first in (0..COUNT).step_by(100) {
+        client.write((first..first + 100).map(|number| send_half_message(&number.to_string(), ""))).await;
+        for _ in 0..100 {
+            assert_eq!(client.read_answer().await.code, response::SUCCESS);
+        }
+    }
+    assert!(f.broker.context.replica.wait_until_visible().await);
+    let f = f.restart().await;
+    let last =
+        f.broker.context.broker.transactions().pending_transactions(None, COUNT as u64 - 1, 9, |_| true);
+    assert_eq!(last.unwrap().items.len(), 1);
     f.stop().await;
 }

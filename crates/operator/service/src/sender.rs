@@ -72,6 +72,11 @@ impl Sender {
         let node = &fan_out.brokers.members.node;
         caller.check(node, &send.clone().into()).map_err(|denial| ProblemKind::Forbidden.with(denial))?;
         caller.charge(node.access.as_deref(), copy.body.len());
+        if stored.is_given_up()
+            && let Some(sent) = commit_given_up(fan_out, resend).await?
+        {
+            return Ok(sent);
+        }
         let real_queue = stored.properties.get(names::REAL_QID).filter(|_| stored.is_given_up());
         let queue_id = real_queue.and_then(|id| id.parse().ok()).unwrap_or(stored.queue.cast_signed());
         let queue = MessageQueue { topic: copy.topic.clone(), broker_name: stored.broker, queue_id };
@@ -142,6 +147,15 @@ impl Sender {
             queue,
             offset: send.delay.is_none().then_some(offset),
         })
+    }
+}
+
+/// Has the leader deliver a given-up message as its producer's commit would, so that only one of them takes effect.
+async fn commit_given_up(fan_out: &FanOut<'_>, resend: &ResendMessage) -> Result<Option<Sent>, Problem> {
+    match fan_out.execute::<Option<Sent>>(Some(&resend.broker), Call::of(resend.clone())).await {
+        // A leader of RaftMQ 0.4.0 does not know this call.
+        Err(problem) if problem.kind == ProblemKind::Invalid => Ok(None),
+        parts => Ok(parts?.pop().and_then(|(_, sent)| sent)),
     }
 }
 

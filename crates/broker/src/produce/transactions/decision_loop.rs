@@ -16,6 +16,7 @@ use raftmq_world::{Clock as _, Mutation};
 use tokio::sync::watch;
 
 use super::end_transaction::PendingEndTransaction;
+use super::op_message::{OpKind, Outcome};
 use super::plan::{EntryLimit, TransactionPlan, UNREADABLE_RETRY_DELAY};
 use super::replay::TransactionState;
 use super::service::{TransactionCounts, Transactions};
@@ -102,6 +103,7 @@ impl Transactions {
             let term = leadership.as_ref().map(Leadership::term);
             if term.is_none() {
                 self.refuse_end_transactions();
+                self.planner.sent_checks.lock().clear();
             }
             let step = self.replica.tasks().begin(Task::Transactions);
             let now = self.clock.now();
@@ -109,7 +111,7 @@ impl Transactions {
             let update = terms.leadership_update(term, knows_time);
             let progress = self.replay_and_plan(term.map(|_| limit), update, now).await;
             let had_failed = std::mem::replace(&mut has_failed, progress.is_err());
-            let plan = match progress {
+            let mut plan = match progress {
                 Ok(ReplayProgress::More) => continue,
                 Ok(ReplayProgress::Plan(plan)) => plan,
                 Err(error) => {
@@ -126,6 +128,10 @@ impl Transactions {
                 }
             };
             terms.record_replay(term, knows_time);
+            if !plan.due_checks.is_empty() {
+                // Sending cannot fail, because `self` owns the receiver.
+                let _ = self.check_sender.send(std::mem::take(&mut plan.due_checks)).await;
+            }
             let Some(leadership) = leadership.filter(|_| !plan.is_empty()) else {
                 drop(step);
                 self.wait_for_work(&mut role, knows_time).await;
@@ -210,8 +216,7 @@ impl Transactions {
         }
     }
 
-    /// Appends a planned entry, then answers its commit and rollback requests and queues its checks for sending to
-    /// producers.
+    /// Appends a planned entry, then answers its commit and rollback requests.
     async fn append_plan(&self, leadership: &Leadership, mut plan: TransactionPlan) -> PlanOutcome {
         let mut entry = std::mem::take(&mut plan.entry);
         if Mutation::CommitWithoutNote.is_on() {
@@ -227,10 +232,6 @@ impl Transactions {
             WriteOutcome::Stored(_) => {
                 self.count_decisions(&plan);
                 plan.complete_end_transactions(&Ok(()));
-                for check in plan.checks {
-                    // Sending cannot fail, because `self` owns the receiver.
-                    let _ = self.check_sender.send(check).await;
-                }
                 PlanOutcome::Done
             }
             WriteOutcome::NotStored(NotStored::ForNow(_)) => {
@@ -244,7 +245,7 @@ impl Transactions {
             WriteOutcome::Unknown(_) => {
                 tracing::info!(
                     term = leadership.term(),
-                    halves = plan.half_messages.len(),
+                    halves = plan.half_message_count(),
                     "the outcome of an entry that decides transactions is unknown"
                 );
                 plan.complete_end_transactions(&Err(Error::OutcomeUnknown(
@@ -258,22 +259,23 @@ impl Transactions {
     /// Adds the plan's commits, rollbacks, checks and discarded transactions to the statistics.
     fn count_decisions(&self, plan: &TransactionPlan) {
         let TransactionCounts { committed, rolled_back, checked, discarded } = &self.counts;
-        for (counter, count) in [
-            (committed, plan.committed),
-            (rolled_back, plan.rolled_back),
-            (checked, plan.checks.len()),
-            (discarded, plan.discarded),
-        ] {
-            counter.fetch_add(count as u64, Ordering::Relaxed);
+        for (kind, _) in plan.events() {
+            let counter = match kind {
+                OpKind::Checked => checked,
+                OpKind::Decided(outcome) | OpKind::DecidedLate(outcome) => match outcome {
+                    Outcome::Committed => committed,
+                    Outcome::RolledBack => rolled_back,
+                    Outcome::Discarded => discarded,
+                },
+            };
+            counter.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Ends the reservation of the half messages whose log entry was not stored. Their commit and rollback requests stay
     /// queued, but those that have waited too long get an error.
     fn release_plan(&self, plan: TransactionPlan) {
-        let mut transaction_state = self.transaction_state.lock();
-        plan.half_messages.iter().for_each(|offset| transaction_state.pending.release_half_message(*offset));
-        drop(transaction_state);
+        plan.release(&mut self.transaction_state.lock());
         let now = self.clock.monotonic();
         let is_old = |pending_end: &PendingEndTransaction| {
             pending_end.received_at + MESSAGE_VISIBILITY_WAIT_MAX <= now
@@ -291,18 +293,22 @@ impl Transactions {
     /// Handles a plan that the log will never accept. If it has a single half message, that message is checked again later.
     /// If it has several, their reservations end, so that each can be tried in a log entry of its own.
     fn postpone_plan(&self, mut plan: TransactionPlan, reason: String) {
+        let halves: Vec<_> = plan.events().collect();
         tracing::error!(
             event = "internal-error",
             reason,
-            halves = ?plan.half_messages,
+            ?halves,
             "the log refused an entry that decides transactions"
         );
-        let &[offset] = plan.half_messages.as_slice() else { return self.release_plan(plan) };
+        let &[(kind, half)] = halves.as_slice() else { return self.release_plan(plan) };
         plan.complete_end_transactions(&Err(LimitReached::Log(reason).into()));
-        self.transaction_state
-            .lock()
-            .pending
-            .count_check(offset, self.clock.monotonic() + UNREADABLE_RETRY_DELAY);
+        let mut transaction_state = self.transaction_state.lock();
+        plan.release(&mut transaction_state);
+        if !matches!(kind, OpKind::DecidedLate(_)) {
+            transaction_state
+                .pending
+                .postpone_check(half.offset, self.clock.monotonic() + UNREADABLE_RETRY_DELAY);
+        }
     }
 }
 
@@ -320,6 +326,7 @@ fn replay_queues(
     let is_more = transaction_state.replay_new_records(replica, now, TRANSACTIONS_PER_ENTRY)?;
     if !is_more && update.is_new_term {
         transaction_state.pending.release_all_half_messages();
+        transaction_state.late_reservations.clear();
     }
     if !is_more && update.is_new_time {
         transaction_state.pending.recompute_due_times(now);

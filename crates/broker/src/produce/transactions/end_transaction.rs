@@ -50,9 +50,21 @@ impl EndTransaction {
     }
 }
 
+/// The answer to a commit that the broker cannot deliver once and for all, but of which an operator may send a copy.
+pub(super) const ONLY_RESENDABLE: Error = Error::EndTransactionRejected(
+    "the transaction was given up and cannot be committed here: deliver its message with `raftmq message resend`",
+);
+
+/// The two ways to ask for a decision.
+pub(super) enum EndRequest {
+    Half(EndTransaction),
+    /// An operator commits the transaction of this discarded message.
+    Discarded(LogSlice),
+}
+
 /// A commit or rollback request that is waiting to be written to the log, with its reply channel.
 pub(super) struct PendingEndTransaction {
-    pub(super) end: EndTransaction,
+    pub(super) end: EndRequest,
     /// Arrival time by the process's monotonic clock.
     pub(super) received_at: Duration,
     pub(super) reply: oneshot::Sender<Result<(), Error>>,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use raftmq_world::hash::{HashMap, hash_of};
 
+use crate::metadata::dynamic_config::TransactionSettings;
 use crate::produce::group_clock::ClockReading;
 
 /// The wait before a half message's next check. It starts when the message is stored, and again at each check.
@@ -45,8 +46,10 @@ pub(super) struct PendingHalfMessage {
     key_hash: u64,
     /// Id of the producer group; [`PendingHalfMessages::group`] looks up its name.
     group: u32,
-    /// Number of checks so far.
+    /// Number of checks that were sent to a producer.
     pub(super) checks: u32,
+    /// How often this member has tried to ask a producer since the last check that was sent.
+    unsent_checks: u32,
     /// True while an entry with this half message is in flight.
     pub(super) is_reserved: bool,
 }
@@ -55,6 +58,20 @@ impl PendingHalfMessage {
     /// Returns the time since which the message waits for its next check.
     pub(super) fn since_ms(&self) -> i64 {
         self.check_delay.since_ms
+    }
+
+    /// Returns the number of the next try to ask a producer. It also advances after a try that has reached nobody.
+    pub(super) fn next_turn(&self) -> u32 {
+        self.checks.wrapping_add(self.unsent_checks).wrapping_add(1)
+    }
+
+    /// Returns true if the transaction is to be discarded instead of checked.
+    ///
+    /// Age alone is not enough, because the broker group itself may have been down. The tries give producers time to reconnect.
+    pub(super) fn is_exhausted(&self, settings: &TransactionSettings, now: &ClockReading) -> bool {
+        self.checks >= settings.checks_max
+            || self.unsent_checks >= settings.checks_max
+                && now.time.age(self.since_ms()) >= settings.unasked_time_max
     }
 }
 
@@ -180,6 +197,7 @@ impl PendingHalfMessages {
             key_hash,
             group,
             checks: 0,
+            unsent_checks: 0,
             is_reserved: false,
         };
         self.halves.insert(offset, half);
@@ -199,23 +217,23 @@ impl PendingHalfMessages {
         true
     }
 
-    /// Records a check that an op message lists, and schedules the next one.
+    /// Records a check that an op message lists, ends the half message's reservation and schedules the next check.
     pub(super) fn record_check(&mut self, offset: u64, check_delay: CheckDelay, now: &ClockReading) {
         if let Some(half) = self.halves.get_mut(&offset) {
-            half.check_delay = check_delay;
-            self.count_check(offset, check_delay.end_time(now));
+            self.due.remove(&(half.due, offset));
+            (half.check_delay, half.due) = (check_delay, check_delay.end_time(now));
+            (half.unsent_checks, half.is_reserved) = (0, false);
+            half.checks += 1;
+            self.due.insert((half.due, offset));
         }
     }
 
-    /// Counts a check, ends the half message's reservation and schedules the next check at `due`. It is called directly, instead
-    /// of through `record_check`, if the check cannot be recorded in the log.
-    pub(super) fn count_check(&mut self, offset: u64, due: Duration) {
-        if let Some(half) = self.halves.get_mut(&offset) {
-            self.due.remove(&(half.due, offset));
-            (half.due, half.is_reserved) = (due, false);
-            half.checks += 1;
-            self.due.insert((due, offset));
-        }
+    /// Notes a try to ask a producer, which is repeated at `retry_at` unless a check is recorded first.
+    pub(super) fn begin_check(&mut self, offset: u64, retry_at: Duration) {
+        self.postpone_check(offset, retry_at);
+        self.halves
+            .entry(offset)
+            .and_modify(|half| half.unsent_checks = half.unsent_checks.saturating_add(1));
     }
 
     /// Recomputes all due times from the Raft group's time (computed from the voters' clocks), which this member did not
@@ -331,6 +349,24 @@ mod tests {
             (due_offsets(&pending, 40), pending.first_queue_offset(), pending.memory_units()),
             (vec![0, 1], Some(0), 2 + 4)
         );
+    }
+
+    #[test]
+    fn unasked_transaction_is_exhausted_only_by_age_and_tries_together() {
+        let settings = TransactionSettings { checks_max: 2, unasked_time_max: ms(100), ..Default::default() };
+        let is_exhausted = |pending: &PendingHalfMessages, now| {
+            pending.get(0).unwrap().is_exhausted(&settings, &clock_reading_at(now))
+        };
+        let mut pending = PendingHalfMessages::default();
+        add(&mut pending, 0, 1, "g");
+        pending.begin_check(0, ms(10));
+        assert!(!is_exhausted(&pending, 1000));
+        (0..5).for_each(|_| pending.begin_check(0, ms(20)));
+        assert!(!is_exhausted(&pending, 99) && is_exhausted(&pending, 100));
+        pending.record_check(0, CheckDelay::new(90, ms(10)), &clock_reading_at(90));
+        assert!(!is_exhausted(&pending, 1000));
+        pending.record_check(0, CheckDelay::new(100, ms(10)), &clock_reading_at(100));
+        assert!(is_exhausted(&pending, 100));
     }
 
     #[test]

@@ -2,9 +2,10 @@
 //! messages for the half messages that were decided or checked.
 //!
 //! A half message is *decided* when it is committed, rolled back or discarded, and *checked* when a producer is asked for
-//! the outcome. A *request* is a producer's or operator's request to commit or roll back.
+//! the outcome. A *request* is a producer's or operator's request to commit or roll back. The first request for a discarded
+//! half message decides it *late*.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,80 +13,70 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use raftmq_message::topic::TRANS_HALF_TOPIC;
-use raftmq_store::LogSlice;
 
-use super::end_transaction::{EndTransaction, PendingEndTransaction};
-use super::op_message::{self, OFFSET_BYTES_MAX, OP_MESSAGE_BYTES_MAX, OpKind, ReplayStart};
+use super::end_transaction::{EndRequest, EndTransaction, ONLY_RESENDABLE, PendingEndTransaction};
+use super::op_message::{self, ListedHalf, OFFSET_BYTES_MAX, OP_MESSAGE_BYTES_MAX, OpKind, Outcome};
+use super::outcomes::{is_discarded_unrecorded, stated_outcome};
+use super::pending::PendingHalfMessage;
 use super::records::HalfMessage;
 use super::replay::TransactionState;
 use crate::error::Error;
 use crate::leader::MessageEntry;
-use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::metadata::dynamic_config::{DynamicConfigStore, TransactionSettings};
 use crate::produce::group_clock::ClockReading;
+use crate::queue::message_search::MessageSearch;
 use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::Replica;
 
 /// A half message whose producers have to be asked for a decision.
 #[derive(Debug)]
-pub struct TransactionCheck {
-    /// The producer group.
-    pub group: Arc<str>,
+pub(super) struct DueCheck {
+    pub(super) group: Arc<str>,
     /// Number of checks, including this one.
-    pub checks: u32,
-    /// Offset in the queue of half messages.
-    pub queue_offset: u64,
-    record: LogSlice,
+    pub(super) checks: u32,
+    pub(super) turn: u32,
+    pub(super) queue_offset: u64,
 }
 
-/// A half message in the form in which it is sent to a producer for a check.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckMessage {
-    /// The message's unique key.
-    pub unique_key: String,
-    /// Offset in the queue of half messages.
-    pub queue_offset: u64,
-    /// Physical offset of the half message's record.
-    pub physical_offset: u64,
-    /// The encoded message, with its real topic and queue.
-    pub record: BytesMut,
-}
-
-impl TransactionCheck {
-    /// Encodes the message for the producer. Returns `None` if the half message cannot be read.
-    pub fn message(&self) -> Option<CheckMessage> {
-        let message = HalfMessage::read(&self.record)?;
-        let mut record = BytesMut::new();
-        message.encode_check(self.checks, &mut record).ok()?;
-        Some(CheckMessage {
-            unique_key: message.unique_key().to_owned(),
-            queue_offset: message.queue_offset(),
-            physical_offset: message.physical_offset(),
-            record,
-        })
-    }
-}
-
-/// A log entry, with the requests and checks that depend on it.
+/// A log entry, with the requests that depend on it, and the checks that are due.
 #[derive(Default)]
 pub(super) struct TransactionPlan {
     pub(super) entry: MessageEntry,
     /// Position of the op messages: their byte offset in the entry's records, and the number of records
     /// before them.
     pub(super) ops_at: (usize, u32),
-    /// Offsets of the half messages that the entry decides or marks as checked.
-    pub(super) half_messages: Vec<u64>,
+    /// The contents of the entry's op messages. All these half messages are reserved.
+    ops: BTreeMap<OpKind, Vec<ListedHalf>>,
     /// Requests that are answered when the entry is stored.
     pub(super) ends: Vec<PendingEndTransaction>,
-    /// Checks that are sent to producers when the entry is stored.
-    pub(super) checks: Vec<TransactionCheck>,
-    pub(super) committed: usize,
-    pub(super) rolled_back: usize,
-    pub(super) discarded: usize,
+    /// Checks to send to producers. They do not depend on the entry.
+    pub(super) due_checks: Vec<DueCheck>,
 }
 
 impl TransactionPlan {
     pub(super) fn is_empty(&self) -> bool {
-        self.half_messages.is_empty()
+        self.ops.is_empty()
+    }
+
+    /// Returns the number of half messages that the entry decides or marks as checked.
+    pub(super) fn half_message_count(&self) -> usize {
+        self.ops.values().map(Vec::len).sum()
+    }
+
+    /// Returns each half message of the entry, with the event that the entry records for it.
+    pub(super) fn events(&self) -> impl Iterator<Item = (OpKind, ListedHalf)> {
+        self.ops.iter().flat_map(|(kind, halves)| halves.iter().map(move |half| (*kind, *half)))
+    }
+
+    /// Ends the reservations, because the entry was not stored.
+    pub(super) fn release(&self, transaction_state: &mut TransactionState) {
+        for (kind, half) in self.events() {
+            if let OpKind::DecidedLate(_) = kind {
+                transaction_state.late_reservations.remove(&half.physical_offset);
+            } else {
+                transaction_state.pending.release_half_message(half.offset);
+            }
+        }
     }
 
     /// Answers all requests to commit or roll back that the plan contains.
@@ -103,17 +94,26 @@ pub(super) struct EntryLimit {
     pub(super) bytes: usize,
 }
 
-/// Delay before an unreadable half message is checked again.
+/// Delay before the next try with a half message that cannot be read or written.
 pub(super) const UNREADABLE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A check has at least this long to be reported as sent before it is tried again, however short the check interval is.
+const CHECK_RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
-/// Plans entries from requests and due checks.
+const NO_HALF_MESSAGE: Error = Error::EndTransactionRejected("Find prepared transaction message failed");
+const ROLLED_BACK: Error =
+    Error::EndTransactionRejected("the transaction was rolled back, so its message is not delivered");
+
+/// Plans entries from requests, sent checks and due checks.
 #[derive(Clone)]
 pub(super) struct TransactionPlanner {
     pub(super) store_host: SocketAddr,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
+    pub(super) search: Arc<MessageSearch>,
+    /// The queue offsets of the half messages whose checks were sent, and are not in an entry yet.
+    pub(super) sent_checks: Arc<Mutex<BTreeSet<u64>>>,
 }
 
-/// Result of adding a request to the plan.
+/// Result of adding a valid request to the plan.
 enum EndTransactionOutcome {
     /// The plan contains the requested commit or rollback.
     Planned,
@@ -121,25 +121,25 @@ enum EndTransactionOutcome {
     NotDispatched,
     /// The log entry is full, so the request waits for the next one.
     NextEntry,
-    /// The request can be answered without an entry.
-    Answered(Result<(), Error>),
+    /// The request succeeds without an entry.
+    Redundant,
 }
 
 /// A plan under construction.
 struct PlanBuilder<'a> {
+    planner: &'a TransactionPlanner,
     replica: &'a Replica,
     transaction_state: &'a Mutex<TransactionState>,
     limit: EntryLimit,
-    store_host: SocketAddr,
     records: BytesMut,
     count: u32,
-    decided: Vec<u64>,
     plan: TransactionPlan,
 }
 
 impl TransactionPlanner {
-    /// Plans an entry: first the requests in order of arrival, then the checks that are due. Checks are left out until the leader
-    /// has computed the current time from the voters' clocks. Requests that have to wait for a later entry stay in `ends`.
+    /// Plans an entry: first the requests in order of arrival, then the checks that were sent, then the half messages that are due.
+    /// None is due until the leader has computed the current time from the voters' clocks. Requests that have to wait for a later
+    /// entry stay in `ends`.
     ///
     /// A request that is older than `patience` gets an error if its half message is still not in its ConsumeQueue, or is still
     /// part of another entry in flight.
@@ -152,32 +152,43 @@ impl TransactionPlanner {
         now: &ClockReading,
         patience: Duration,
     ) -> TransactionPlan {
-        let store_host = self.store_host;
-        let config = self.dynamic_config.current();
-        // After a restore, the producers that could answer may take long to return.
-        let checks_max = if config.retention.is_paused { u32::MAX } else { config.transactions.checks_max };
-        let (records, decided, plan) = Default::default();
+        let (records, plan) = Default::default();
         let mut builder =
-            PlanBuilder { replica, transaction_state, limit, store_host, records, count: 0, decided, plan };
+            PlanBuilder { planner: self, replica, transaction_state, limit, records, count: 0, plan };
         let mut later = VecDeque::new();
         while let Some(pending_end) = ends.pop_front() {
-            match builder
-                .add_end_transaction(&pending_end.end, pending_end.received_at + patience <= now.monotonic)
-            {
-                EndTransactionOutcome::Planned => builder.plan.ends.push(pending_end),
-                EndTransactionOutcome::NotDispatched => later.push_back(pending_end),
-                EndTransactionOutcome::NextEntry => {
+            let added = match &pending_end.end {
+                EndRequest::Half(end) => builder.add_end_transaction(end),
+                EndRequest::Discarded(copy) => builder.add_commit_of_discarded(copy),
+            };
+            match added {
+                Ok(EndTransactionOutcome::Planned) => builder.plan.ends.push(pending_end),
+                Ok(EndTransactionOutcome::NotDispatched)
+                    if pending_end.received_at + patience <= now.monotonic =>
+                {
+                    let reason = "the transaction's half message is not dispatched yet";
+                    pending_end.complete(Err(Error::OutcomeUnknown(reason.to_owned())));
+                }
+                Ok(EndTransactionOutcome::NotDispatched) => later.push_back(pending_end),
+                Ok(EndTransactionOutcome::NextEntry) => {
                     ends.push_front(pending_end);
                     break;
                 }
-                EndTransactionOutcome::Answered(outcome) => pending_end.complete(outcome),
+                Ok(EndTransactionOutcome::Redundant) => pending_end.complete(Ok(())),
+                Err(error) => pending_end.complete(Err(error)),
             }
         }
         later.append(ends);
         *ends = later;
-        let checked =
-            if now.is_group_time { builder.add_due_checks(checks_max, now.monotonic) } else { Vec::new() };
-        builder.finish(checked, now.time.now_ms())
+        builder.add_sent_checks();
+        if now.is_group_time {
+            let config = self.dynamic_config.current();
+            // After a restore, the producers that could answer may take long to return.
+            let checks_max =
+                if config.retention.is_paused { u32::MAX } else { config.transactions.checks_max };
+            builder.add_due_half_messages(&TransactionSettings { checks_max, ..config.transactions }, now);
+        }
+        builder.finish(now.time.now_ms())
     }
 }
 
@@ -185,122 +196,147 @@ impl PlanBuilder<'_> {
     /// Returns true if the entry has space for another half message with a record of `bytes` bytes. The first one always
     /// fits.
     fn fits(&self, bytes: usize) -> bool {
-        let planned = self.plan.half_messages.len();
-        let op_bytes = 2 * OP_MESSAGE_BYTES_MAX + (planned + 1) * OFFSET_BYTES_MAX;
+        let planned = self.plan.half_message_count();
+        let op_bytes = (self.plan.ops.len() + 1) * OP_MESSAGE_BYTES_MAX + (planned + 1) * OFFSET_BYTES_MAX;
         planned == 0
             || planned < self.limit.half_messages && self.records.len() + bytes + op_bytes <= self.limit.bytes
     }
 
-    /// Validates a request and adds its commit or rollback to the plan. If `is_old` is true, the request has waited too long for
-    /// its half message, and fails instead of waiting again.
-    fn add_end_transaction(&mut self, end: &EndTransaction, is_old: bool) -> EndTransactionOutcome {
-        const NO_HALF_MESSAGE: Error =
-            Error::EndTransactionRejected("Find prepared transaction message failed");
-        let later = || match is_old {
-            true => EndTransactionOutcome::Answered(Err(Error::OutcomeUnknown(
-                "the transaction's half message is not dispatched yet".to_owned(),
-            ))),
-            false => EndTransactionOutcome::NotDispatched,
-        };
-        let Ok(physical_offset) = u64::try_from(end.physical_offset) else {
-            return EndTransactionOutcome::Answered(Err(NO_HALF_MESSAGE));
-        };
+    /// Validates a request and adds its commit or rollback to the plan.
+    fn add_end_transaction(&mut self, end: &EndTransaction) -> Result<EndTransactionOutcome, Error> {
+        let physical_offset = u64::try_from(end.physical_offset).map_err(|_| NO_HALF_MESSAGE)?;
         // Read the dispatch position before looking up the record. In the other order, a half message that is dispatched between
         // the two reads would be reported as nonexistent.
         let dispatched = self.replica.store().dispatched_physical_offset();
         let Some(record) = record_at(self.replica, physical_offset) else {
             let is_ahead =
                 (dispatched..self.replica.store().max_physical_offset()).contains(&physical_offset);
-            return if is_ahead { later() } else { EndTransactionOutcome::Answered(Err(NO_HALF_MESSAGE)) };
+            return if is_ahead { Ok(EndTransactionOutcome::NotDispatched) } else { Err(NO_HALF_MESSAGE) };
         };
-        let Some(message) = HalfMessage::read(&record) else {
-            return EndTransactionOutcome::Answered(Err(NO_HALF_MESSAGE));
-        };
-        if let Err(error) = message.check(end.group.as_deref(), end.queue_offset) {
-            return EndTransactionOutcome::Answered(Err(error));
-        }
+        let message = HalfMessage::read(&record).ok_or(NO_HALF_MESSAGE)?;
+        message.check(end.group.as_deref(), end.queue_offset)?;
         if !self.fits(record.len()) {
-            return EndTransactionOutcome::NextEntry;
+            return Ok(EndTransactionOutcome::NextEntry);
         }
         let offset = message.queue_offset();
-        {
+        let is_pending = {
             let transaction_state = self.transaction_state.lock();
-            if offset >= transaction_state.next_half_offset() {
-                return later();
+            let pending = transaction_state.pending.get(offset);
+            if offset >= transaction_state.next_half_offset()
+                || pending.is_some_and(|half| half.is_reserved)
+                || transaction_state.late_reservations.contains(&physical_offset)
+            {
+                return Ok(EndTransactionOutcome::NotDispatched);
             }
-            match transaction_state.pending.get(offset) {
-                // The transaction is already decided. As in RocketMQ, a producer's request then succeeds without effect.
-                None if end.group.is_some() => return EndTransactionOutcome::Answered(Ok(())),
-                None => {
-                    return EndTransactionOutcome::Answered(Err(Error::EndTransactionRejected(
-                        "the transaction has already been committed or rolled back",
-                    )));
-                }
-                // An entry with this half message is in flight, so the request waits for its outcome.
-                Some(half) if half.is_reserved => return later(),
-                Some(_) => {}
-            }
-        }
-        let topics = &self.replica.state().topics;
-        if !end.is_commit {
-            self.plan.rolled_back += 1;
-        } else if let Err(error) = message.encode_committed(topics, self.store_host, &mut self.records) {
-            return EndTransactionOutcome::Answered(Err(Error::Store(format!(
-                "a half message cannot be encoded as a message: {error}"
-            ))));
-        } else {
-            (self.count, self.plan.committed) = (self.count + 1, self.plan.committed + 1);
-        }
-        self.reserve(offset);
-        self.decided.push(offset);
-        EndTransactionOutcome::Planned
-    }
-
-    /// Adds a half message to the plan, and keeps other log entries from deciding or checking it meanwhile.
-    fn reserve(&mut self, offset: u64) {
-        self.transaction_state.lock().pending.reserve_half_message(offset);
-        self.plan.half_messages.push(offset);
-    }
-
-    /// Adds the half messages that are due for a check. Those already checked `checks_max` times are discarded. Returns the
-    /// offsets of the others, whose producers will be asked for the outcome.
-    fn add_due_checks(&mut self, checks_max: u32, now: Duration) -> Vec<u64> {
-        let mut checked = Vec::new();
-        let remaining = self.limit.half_messages.saturating_sub(self.plan.half_messages.len());
-        let due = {
-            let transaction_state = self.transaction_state.lock();
-            let due = transaction_state.pending.due_for_check(now, remaining);
-            let named =
-                due.into_iter().map(|(offset, half)| (offset, half, transaction_state.pending.group(&half)));
-            named.collect::<Vec<_>>()
+            pending.is_some()
         };
-        for (offset, half, group) in due {
-            let record = match QueueReader::new(self.replica, TRANS_HALF_TOPIC, 0).message_at(offset) {
-                Ok(record) => record,
-                Err(error) => {
-                    tracing::warn!(%error, offset, "a half message cannot be read; its check is postponed");
-                    self.transaction_state
-                        .lock()
-                        .pending
-                        .postpone_check(offset, now + UNREADABLE_RETRY_DELAY);
+        let wanted = if end.is_commit { Outcome::Committed } else { Outcome::RolledBack };
+        if is_pending {
+            self.add_message(&message, wanted)?;
+            self.reserve(OpKind::Decided(wanted), ListedHalf { offset, physical_offset });
+            return Ok(EndTransactionOutcome::Planned);
+        }
+        let search = &self.planner.search;
+        match stated_outcome(search, &message)? {
+            Some(Outcome::Discarded) => self.add_late_decision(&message, wanted),
+            _ if end.group.is_none() => Err(Error::EndTransactionRejected(
+                "the transaction has already been committed or rolled back",
+            )),
+            Some(Outcome::RolledBack) if end.is_commit => Err(ROLLED_BACK),
+            None if end.is_commit && is_discarded_unrecorded(search, &message)? => Err(ONLY_RESENDABLE),
+            // As in RocketMQ, a producer may repeat its request, and its rollback after a commit has no effect.
+            _ => Ok(EndTransactionOutcome::Redundant),
+        }
+    }
+
+    /// Adds an operator's commit of a discarded message to the plan.
+    fn add_commit_of_discarded(&mut self, copy: &[u8]) -> Result<EndTransactionOutcome, Error> {
+        let message = HalfMessage::read_discarded(copy).ok_or(ONLY_RESENDABLE)?;
+        if !self.fits(copy.len()) {
+            return Ok(EndTransactionOutcome::NextEntry);
+        } else if self.transaction_state.lock().late_reservations.contains(&message.physical_offset()) {
+            return Ok(EndTransactionOutcome::NotDispatched);
+        }
+        match stated_outcome(&self.planner.search, &message)?.ok_or(ONLY_RESENDABLE)? {
+            Outcome::Discarded => self.add_late_decision(&message, Outcome::Committed),
+            Outcome::RolledBack => Err(ROLLED_BACK),
+            Outcome::Committed => Err(Error::EndTransactionRejected(
+                "the transaction was committed after it was given up, so its message is in its topic already",
+            )),
+        }
+    }
+
+    /// Commits or rolls back a discarded half message that is not reserved.
+    fn add_late_decision(
+        &mut self,
+        message: &HalfMessage<'_>,
+        outcome: Outcome,
+    ) -> Result<EndTransactionOutcome, Error> {
+        // A broker group that is being retired may be deleted before any consumer gets the message.
+        if outcome == Outcome::Committed && self.replica.state().handover.change().is_some() {
+            return Err(ONLY_RESENDABLE);
+        }
+        self.add_message(message, outcome)?;
+        let physical_offset = message.physical_offset();
+        self.transaction_state.lock().late_reservations.insert(physical_offset);
+        let listed = ListedHalf { offset: physical_offset, physical_offset };
+        self.plan.ops.entry(OpKind::DecidedLate(outcome)).or_default().push(listed);
+        Ok(EndTransactionOutcome::Planned)
+    }
+
+    /// Adds the message that consumers get, if the outcome is a commit.
+    fn add_message(&mut self, message: &HalfMessage<'_>, outcome: Outcome) -> Result<(), Error> {
+        if outcome == Outcome::Committed {
+            message
+                .encode_committed(&self.replica.state().topics, self.planner.store_host, &mut self.records)
+                .map_err(|error| {
+                    Error::Store(format!("a half message cannot be encoded as a message: {error}"))
+                })?;
+            self.count += 1;
+        }
+        Ok(())
+    }
+
+    /// Lists a half message in an op message, and keeps other log entries from deciding or checking it meanwhile. Does nothing if
+    /// it is reserved already.
+    fn reserve(&mut self, kind: OpKind, half: ListedHalf) {
+        if self.transaction_state.lock().pending.reserve_half_message(half.offset) {
+            self.plan.ops.entry(kind).or_default().push(half);
+        }
+    }
+
+    /// Records the checks that were sent to producers, unless their transactions have ended since.
+    fn add_sent_checks(&mut self) {
+        while self.fits(0) {
+            let Some(offset) = self.planner.sent_checks.lock().pop_first() else { break };
+            let pending = self.transaction_state.lock().pending.get(offset).copied();
+            if let Some(PendingHalfMessage { physical_offset, .. }) = pending {
+                self.reserve(OpKind::Checked, ListedHalf { offset, physical_offset });
+            }
+        }
+    }
+
+    /// Discards the due half messages that have waited long enough, and has the producers of the others asked.
+    fn add_due_half_messages(&mut self, settings: &TransactionSettings, now: &ClockReading) {
+        let remaining = self.limit.half_messages.saturating_sub(self.plan.half_message_count());
+        let retry_at = now.monotonic.saturating_add(settings.times.interval.max(CHECK_RETRY_DELAY_MIN));
+        let mut exhausted = Vec::new();
+        {
+            let pending = &mut self.transaction_state.lock().pending;
+            for (offset, half) in pending.due_for_check(now.monotonic, remaining) {
+                let group = pending.group(&half);
+                if half.is_exhausted(settings, now) {
+                    exhausted.push((offset, half, group));
                     continue;
                 }
-            };
-            if !self.fits(record.as_ref().map_or(0, |record| record.len())) {
-                break;
+                pending.begin_check(offset, retry_at);
+                let (checks, turn) = (half.checks + 1, half.next_turn());
+                self.plan.due_checks.push(DueCheck { group, checks, turn, queue_offset: offset });
             }
-            self.reserve(offset);
-            match record {
-                Some(record) if half.checks < checks_max => {
-                    checked.push(offset);
-                    self.plan.checks.push(TransactionCheck {
-                        group,
-                        checks: half.checks + 1,
-                        queue_offset: offset,
-                        record,
-                    });
-                }
-                record => {
+        }
+        for (offset, half, group) in exhausted {
+            match QueueReader::new(self.replica, TRANS_HALF_TOPIC, 0).message_at(offset) {
+                Ok(record) if self.fits(record.as_ref().map_or(0, |record| record.len())) => {
                     tracing::warn!(
                         event = "transaction-discarded",
                         %group,
@@ -308,37 +344,42 @@ impl PlanBuilder<'_> {
                         checks = half.checks,
                         "a transaction without a decision is discarded"
                     );
-                    let message = record.as_ref().and_then(|record| HalfMessage::read(record));
-                    let encoded = message.map(|message| {
-                        message.encode_discarded(half.checks, self.store_host, &mut self.records)
-                    });
-                    match encoded {
-                        Some(Ok(())) => self.count += 1,
-                        other => tracing::error!(
-                            event = "transaction-discarded",
-                            offset,
-                            ?other,
-                            "the message of a discarded transaction cannot be kept"
-                        ),
-                    }
-                    self.decided.push(offset);
-                    self.plan.discarded += 1;
+                    self.discard(offset, &half, record.as_ref().and_then(|record| HalfMessage::read(record)));
+                }
+                Ok(_) => break,
+                Err(error) => {
+                    tracing::warn!(%error, offset, "a half message cannot be read; it is discarded later");
+                    let due = now.monotonic + UNREADABLE_RETRY_DELAY;
+                    self.transaction_state.lock().pending.postpone_check(offset, due);
                 }
             }
         }
-        checked
     }
 
-    /// Appends the op messages for the decided and the `checked` half messages, and returns the complete plan.
-    fn finish(self, checked: Vec<u64>, now_ms: i64) -> TransactionPlan {
-        let Self { transaction_state, store_host, mut records, mut count, decided, mut plan, .. } = self;
+    /// Ends a pending transaction, and keeps a copy of its message for operators.
+    fn discard(&mut self, offset: u64, half: &PendingHalfMessage, message: Option<HalfMessage<'_>>) {
+        let store_host = self.planner.store_host;
+        match message.map(|message| message.encode_discarded(half.checks, store_host, &mut self.records)) {
+            Some(Ok(())) => self.count += 1,
+            other => tracing::error!(
+                event = "transaction-discarded",
+                offset,
+                ?other,
+                "the message of a discarded transaction cannot be kept"
+            ),
+        }
+        let listed = ListedHalf { offset, physical_offset: half.physical_offset };
+        self.reserve(OpKind::Decided(Outcome::Discarded), listed);
+    }
+
+    /// Appends the op messages, and returns the complete plan.
+    fn finish(self, now_ms: i64) -> TransactionPlan {
+        let Self { planner, transaction_state, mut records, mut count, mut plan, .. } = self;
         plan.ops_at = (records.len(), count);
-        let start: ReplayStart = transaction_state.lock().replay_start();
-        for (kind, offsets) in [(OpKind::Decided, decided), (OpKind::Checked, checked)] {
-            if offsets.is_empty() {
-                continue;
-            }
-            match op_message::write_op_message(kind, offsets, start, now_ms, store_host, &mut records) {
+        let start = transaction_state.lock().replay_start();
+        for (kind, halves) in &plan.ops {
+            match op_message::write_op_message(*kind, halves, start, now_ms, planner.store_host, &mut records)
+            {
                 Ok(()) => count += 1,
                 Err(error) => {
                     tracing::error!(event = "internal-error", %error, "an op message cannot be encoded")

@@ -7,12 +7,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftmq_message::RecordView;
 use raftmq_message::topic::TRANS_HALF_TOPIC;
+use raftmq_raft::Role;
 use raftmq_store::{LogSlice, StoreError};
 use raftmq_world::Clock as _;
 
 use super::records::HalfMessage;
 use super::replay::TransactionState;
 use super::service::Transactions;
+use crate::limits::TRANSACTIONS_PER_ENTRY;
 use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::Replica;
 
@@ -33,6 +35,8 @@ pub struct PendingTransaction {
     pub stored_ms: i64,
     /// The number of times that producers have been asked for the outcome.
     pub checks: u32,
+    /// The [turn](super::TransactionCheck::turn) of the next check.
+    pub next_turn: u32,
     /// Time until the next check.
     pub next_check_in: Duration,
 }
@@ -98,11 +102,32 @@ impl Transactions {
         counts
     }
 
+    /// Replays all half messages and op messages that are dispatched by now, because the decision loop may be far behind after
+    /// a start. Returns false if the replay cannot begin yet. May wait for the disk.
+    ///
+    /// # Errors
+    /// One of these messages cannot be read now.
+    pub fn catch_up(&self) -> Result<bool, StoreError> {
+        let end = self.replica.store().dispatched_physical_offset();
+        loop {
+            let now = self.clock.now();
+            let mut state = self.transaction_state.lock();
+            if self.replica.role().role != Role::Leader {
+                state.add_late_parcels(&self.replica);
+            }
+            if state.read_end >= end
+                || !state.replay_new_records(&self.replica, &now, TRANSACTIONS_PER_ENTRY)?
+            {
+                return Ok(state.read_end >= end);
+            }
+        }
+    }
+
     /// Looks at up to `max` pending half messages from the offset `from` on, of one producer group or of all, and returns the
     /// ones that `is_wanted` accepts. May wait for the disk.
     ///
     /// # Errors
-    /// One of these messages cannot be read now.
+    /// One of these messages cannot be read now, or this member does not know all of them yet.
     pub fn pending_transactions(
         &self,
         group: Option<&str>,
@@ -110,6 +135,7 @@ impl Transactions {
         max: usize,
         is_wanted: impl Fn(&RecordView<'_>) -> bool,
     ) -> Result<PendingTransactions, StoreError> {
+        let has_caught_up = self.catch_up();
         let halves: Vec<_> = {
             let transaction_state = self.transaction_state.lock();
             let pending = &transaction_state.pending;
@@ -118,10 +144,9 @@ impl Transactions {
         };
         let scanned_until = halves.last().filter(|_| halves.len() == max).map(|(offset, ..)| *offset);
         let queue = QueueReader::new(&self.replica, TRANS_HALF_TOPIC, 0);
-        if scanned_until.is_none() {
-            // The replay waits at a half message that it cannot read, so it does not know the later ones.
-            let next = self.transaction_state.lock().next_half_offset();
-            queue.message_at(next)?;
+        // The replay waits at a record that it cannot read, so it does not know the later half messages.
+        if scanned_until.is_none() && !has_caught_up? {
+            return Err(StoreError::Illegal("the carried half messages are not dispatched yet".to_owned()));
         }
         let mut items = Vec::new();
         for (queue_offset, half, group) in halves {
@@ -138,6 +163,7 @@ impl Transactions {
                 physical_offset: half.physical_offset,
                 stored_ms: message.stored_ms(),
                 checks: half.checks,
+                next_turn: half.next_turn(),
                 next_check_in: half.due.saturating_sub(self.clock.monotonic()),
             });
         }

@@ -24,10 +24,11 @@ pub const PRODUCER_ID_PROPERTY: &str = "__PRODUCER_ID";
 /// RocketMQ's error text for a commit or rollback that names the wrong producer group.
 pub(super) const WRONG_GROUP: &str = "The producer group wrong";
 
-/// A half message, decoded from its record in the log.
+/// A half message, decoded from its record in the log or from its discarded copy.
 #[derive(Clone, Copy)]
 pub(super) struct HalfMessage<'a> {
     record: RecordView<'a>,
+    physical_offset: i64,
     topic: &'a str,
     queue_id: i32,
     group: &'a str,
@@ -37,12 +38,26 @@ impl<'a> HalfMessage<'a> {
     /// Decodes a half message. Returns `None` for any other record.
     pub(super) fn read(bytes: &'a [u8]) -> Option<Self> {
         let record = RecordView::parse(bytes).ok().filter(|record| record.topic() == TRANS_HALF_TOPIC)?;
+        Self::of(record, record.physical_offset())
+    }
+
+    /// Decodes the copy of a discarded half message, which outlasts the original. Its queue offset and store time are those of
+    /// the copy. Returns `None` for any other record, and for a copy that does not name its half message.
+    pub(super) fn read_discarded(bytes: &'a [u8]) -> Option<Self> {
+        let record = RecordView::parse(bytes).ok()?;
+        let physical_offset = record.prepared_transaction_offset();
+        Self::of(record, physical_offset)
+            .filter(|_| record.topic() == TRANS_CHECK_MAX_TIME_TOPIC && physical_offset > 0)
+    }
+
+    fn of(record: RecordView<'a>, physical_offset: i64) -> Option<Self> {
         let [topic, queue_id, group] =
             properties::get_each(record.properties(), [names::REAL_TOPIC, names::REAL_QID, names::PGROUP]);
         Some(Self {
             topic: topic?,
             queue_id: queue_id?.parse().ok().filter(|id| *id >= 0)?,
             group: group?,
+            physical_offset,
             record,
         })
     }
@@ -52,7 +67,7 @@ impl<'a> HalfMessage<'a> {
     }
 
     pub(super) fn physical_offset(&self) -> u64 {
-        self.record.physical_offset().cast_unsigned()
+        self.physical_offset.cast_unsigned()
     }
 
     pub(super) fn stored_ms(&self) -> i64 {
@@ -93,12 +108,12 @@ impl<'a> HalfMessage<'a> {
     ) -> Result<(), BuildError> {
         let list = properties::remove_all(
             self.record.properties(),
-            &[names::REAL_TOPIC, names::REAL_QID, PRODUCER_ID_PROPERTY],
+            &[names::REAL_TOPIC, names::REAL_QID, PRODUCER_ID_PROPERTY, names::TRANSACTION_CHECK_TIMES],
         );
         let parts = RecordParts {
             queue_id: topics.remaining_queue(self.topic, self.queue_id),
             sys_flag: self.record.sys_flag() | sys_flag::TRANSACTION_COMMIT,
-            prepared_transaction_offset: self.record.physical_offset(),
+            prepared_transaction_offset: self.physical_offset,
             properties: &[&list],
             ..self.parts(store_host)
         };
@@ -116,6 +131,7 @@ impl<'a> HalfMessage<'a> {
         let parts = RecordParts {
             topic: TRANS_CHECK_MAX_TIME_TOPIC,
             queue_id: 0,
+            prepared_transaction_offset: self.physical_offset,
             properties: &[&list],
             ..self.parts(store_host)
         };

@@ -5,7 +5,7 @@
 //! to start. Parcels hold the pending half messages that have expired, with their checks up to a point from
 //! which the log still has all op messages. A follower starts again if records expire before it reads them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +32,8 @@ const REPLAY_START_INTERVAL: u64 = 1024;
 pub(super) struct TransactionState {
     dynamic_config: Arc<DynamicConfigStore>,
     pub(super) pending: PendingHalfMessages,
+    /// The physical offsets of the discarded half messages whose late decision is in flight, or not yet in the index.
+    pub(super) late_reservations: BTreeSet<u64>,
     /// Offsets of the next records in both queues; `None` before the first replay.
     next_offsets: Option<ReplayStart>,
     /// Queue offset of the first half message that was read.
@@ -106,6 +108,7 @@ impl TransactionState {
         Self {
             dynamic_config,
             pending: PendingHalfMessages::default(),
+            late_reservations: BTreeSet::new(),
             next_offsets: None,
             from: 0,
             replay_starts: VecDeque::new(),
@@ -148,6 +151,7 @@ impl TransactionState {
         *self = Self {
             is_confirmed,
             began_early: lacks_parcels(replica),
+            late_reservations: std::mem::take(&mut self.late_reservations),
             ..Self::new(self.dynamic_config.clone())
         };
         let start = self.find_replay_start(replica.store(), &(unexpired.op_offset..op_end))?;
@@ -317,11 +321,14 @@ impl TransactionState {
             match kind {
                 OpKind::Checked if self.is_counted(offset, record.physical_offset().cast_unsigned()) => {}
                 OpKind::Checked => self.pending.record_check(offset, check_delay, now),
-                OpKind::Decided if !self.pending.remove(offset) && offset >= self.from => {
+                OpKind::Decided(_) if !self.pending.remove(offset) && offset >= self.from => {
                     let at = record.physical_offset();
                     tracing::error!(event = "internal-error", offset, at, "a transaction was decided twice");
                 }
-                OpKind::Decided => {}
+                OpKind::Decided(_) => {}
+                OpKind::DecidedLate(_) => {
+                    self.late_reservations.remove(&offset);
+                }
             }
         }
     }

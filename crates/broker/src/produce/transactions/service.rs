@@ -8,13 +8,13 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 use raftmq_message::topic::{GROUP_NAME_LEN_MAX, TRANS_HALF_TOPIC, TRANS_OP_HALF_TOPIC};
-use raftmq_store::Arrival;
+use raftmq_store::{Arrival, LogSlice};
 use raftmq_world::{Clock as _, Threads};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::end_transaction::{EndTransaction, PendingEndTransaction};
+use super::end_transaction::{EndRequest, EndTransaction, ONLY_RESENDABLE, PendingEndTransaction};
 use super::half_message_limit::HalfMessageLimit;
-use super::plan::{EntryLimit, TransactionCheck, TransactionPlanner};
+use super::plan::{DueCheck, EntryLimit, TransactionPlanner};
 use super::records::WRONG_GROUP;
 use super::replay::TransactionState;
 use crate::env::BrokerEnv;
@@ -22,10 +22,11 @@ use crate::error::{Error, LimitReached};
 use crate::limits::{PENDING_END_TRANSACTIONS_MAX, TRANSACTIONS_PER_ENTRY};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::group_clock::GroupClock;
+use crate::queue::message_search::MessageSearch;
 use crate::replica::Replica;
 
-/// Capacity of the queue of checks that are to be sent to producers.
-const CHECK_QUEUE_LEN: usize = 16;
+/// At most this many batches of checks wait to be sent to producers.
+const CHECK_QUEUE_LEN: usize = 2;
 
 /// Numbers of decided and checked transactions since this process started, counted while this member was the
 /// leader.
@@ -37,7 +38,7 @@ pub struct TransactionCounts {
     pub rolled_back: AtomicU64,
     /// Checks sent to producers.
     pub checked: AtomicU64,
-    /// Transactions that were discarded because they were still undecided after the maximum number of checks.
+    /// Transactions that were discarded because no producer decided them in time.
     pub discarded: AtomicU64,
 }
 
@@ -52,8 +53,8 @@ pub struct Transactions {
     pub(super) wake: Notify,
     pub(super) half_message_limit: Arc<HalfMessageLimit>,
     pub(super) counts: TransactionCounts,
-    pub(super) check_sender: mpsc::Sender<TransactionCheck>,
-    check_receiver: tokio::sync::Mutex<mpsc::Receiver<TransactionCheck>>,
+    pub(super) check_sender: mpsc::Sender<Vec<DueCheck>>,
+    pub(super) check_receiver: tokio::sync::Mutex<mpsc::Receiver<Vec<DueCheck>>>,
     pub(super) clock: GroupClock,
     pub(super) threads: Arc<dyn Threads>,
 }
@@ -64,6 +65,7 @@ impl Transactions {
     pub fn new(
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
+        search: Arc<MessageSearch>,
         store_host: SocketAddr,
         entry_bytes: usize,
         half_message_limit: Arc<HalfMessageLimit>,
@@ -73,7 +75,12 @@ impl Transactions {
         Self {
             clock: GroupClock::new(replica.group().clone()),
             replica,
-            planner: TransactionPlanner { store_host, dynamic_config: dynamic_config.clone() },
+            planner: TransactionPlanner {
+                store_host,
+                dynamic_config: dynamic_config.clone(),
+                search,
+                sent_checks: Arc::default(),
+            },
             full_limit: EntryLimit { half_messages: TRANSACTIONS_PER_ENTRY, bytes: entry_bytes },
             transaction_state: Arc::new(Mutex::new(TransactionState::new(dynamic_config))),
             pending_ends: Mutex::default(),
@@ -96,11 +103,11 @@ impl Transactions {
     }
 
     /// Commits a half message or rolls it back. The request is queued before this returns; the returned future completes when the
-    /// decision is stored. A half message that is already decided stays as it is, which counts as success if the request is from
-    /// a producer.
+    /// decision is stored. A discarded half message can still be decided, once. One that is committed or rolled back stays as
+    /// it is, which counts as success if the request is from a producer.
     ///
     /// # Errors
-    /// This member is not the leader, or there is no such half message.
+    /// This member is not the leader, there is no such half message, or a commit cannot deliver its message.
     pub fn end_transaction(
         &self,
         end: EndTransaction,
@@ -109,6 +116,26 @@ impl Transactions {
         if end.group.as_ref().is_some_and(|group| group.len() > GROUP_NAME_LEN_MAX) {
             return Err(Error::EndTransactionRejected(WRONG_GROUP));
         }
+        self.enqueue(EndRequest::Half(end))
+    }
+
+    /// Commits the transaction of a message in the topic of discarded transactions. Returns false if that is not possible, but
+    /// nothing speaks against sending a copy of the message.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the transaction was committed or rolled back after it was discarded.
+    pub async fn commit_discarded(&self, copy: LogSlice) -> Result<bool, Error> {
+        self.replica.leader_term()?;
+        match self.enqueue(EndRequest::Discarded(copy))?.await {
+            Err(error) if error == ONLY_RESENDABLE => Ok(false),
+            outcome => outcome.map(|()| true),
+        }
+    }
+
+    fn enqueue(
+        &self,
+        end: EndRequest,
+    ) -> Result<impl Future<Output = Result<(), Error>> + Send + use<>, Error> {
         let (reply, outcome) = oneshot::channel();
         {
             let mut ends = self.pending_ends.lock();
@@ -140,11 +167,6 @@ impl Transactions {
         let queue_offset = queue_offset as i64;
         let physical_offset = half.physical_offset as i64;
         self.end_transaction(EndTransaction { group: None, queue_offset, physical_offset, is_commit })?.await
-    }
-
-    /// Waits for the next half message whose producers have to be asked for the outcome.
-    pub async fn next_check(&self) -> Option<TransactionCheck> {
-        self.check_receiver.lock().await.recv().await
     }
 
     /// Returns the numbers of decided and checked transactions.

@@ -113,6 +113,7 @@ async fn transaction_is_decided_by_its_id_even_after_a_restart() {
     let client = GrpcClient::connect(&fixture.broker, "c").await;
     for (id, resolution, code) in [
         ("dropped", Rollback, Code::Ok),
+        ("dropped", Commit, Code::InternalServerError),
         ("kept", Commit, Code::Ok),
         ("kept", Commit, Code::Ok),
         ("unknown", Commit, Code::InvalidTransactionId),

@@ -4,7 +4,10 @@ use raftmq_broker::state::{Topic, TopicCommand, Topics};
 use raftmq_message::topic::{PARCEL_TOPIC, TIMER_TOPIC};
 
 use super::*;
-use crate::tests::transactions::{COMMIT, ROLLBACK, end_header, end_transaction_request, send_half_message};
+use crate::tests::transactions::{
+    COMMIT, ROLLBACK, assert_commit_is_refused, end_header, end_transaction_request, producer_heartbeat,
+    send_half_message,
+};
 
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 const BODY_BYTES: usize = 100 << 10;
@@ -124,6 +127,8 @@ async fn transactions_keep_their_checks_and_are_decided_once() {
     let (f, mut client) = start_with(&["first"]).await;
     set(&f.broker, "transactionTimeOut", "0").await;
     set(&f.broker, "transactionCheckInterval", "3600000").await;
+    let mut producer = f.client().await;
+    producer.call_ok(producer_heartbeat("p")).await;
     let mut halves = Vec::new();
     for key in ["by position", "rolled back", "by key"] {
         halves.push(client.call_ok(send_half_message(key, "")).await);
@@ -134,11 +139,12 @@ async fn transactions_keep_their_checks_and_are_decided_once() {
         pending.iter().map(|half| (half.queue_offset, half.checks)).collect::<Vec<_>>()
     };
     f.wait_until(|f| checks(f) == [(0, 1), (1, 1), (2, 1)]).await;
+    drop(producer);
     expire_all(&f).await;
     client.call_ok(end_transaction_request(&end_header(&halves[1], ROLLBACK))).await;
     let f = f.restart().await;
     let mut client = f.client().await;
-    client.call_ok(end_transaction_request(&end_header(&halves[1], COMMIT))).await;
+    assert_commit_is_refused(&mut client, &halves[1]).await;
     assert_eq!(checks(&f), [(0, 1), (2, 1)]);
     expire_all(&f).await;
     let f = f.restart().await;

@@ -148,8 +148,9 @@ impl LocalMember {
         // The index knows all copies only if the log still has everything after the half message.
         let mut is_certain = physical_offset >= store.min_physical_offset() && store.has_dispatched_all();
         for (topic, outcome) in [
-            (TRANS_CHECK_MAX_TIME_TOPIC, TransactionOutcome::GivenUp),
+            // A transaction can still be committed after it was given up.
             (half.real_topic(), TransactionOutcome::Committed),
+            (TRANS_CHECK_MAX_TIME_TOPIC, TransactionOutcome::GivenUp),
         ] {
             let found = self
                 .broker()
