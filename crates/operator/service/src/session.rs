@@ -86,8 +86,14 @@ impl CallerSession {
                 | Request::ListTransactions(_)
         );
         // The size of these is known only afterwards, and each takes a thread and memory that users share.
-        let is_costly =
-            reads_messages || matches!(request, Request::ResendDeadLetters(_) | Request::ResendMessage(_));
+        let is_costly = reads_messages
+            || matches!(
+                request,
+                Request::ResendDeadLetters(_)
+                    | Request::ResendMessage(_)
+                    | Request::RedeliverMessage(_)
+                    | Request::SkipMessage(_)
+            );
         let _turn = match limited {
             Some((_, Principal::User(user))) if is_costly => Some(self.admin.turns.take(&user.name).await),
             _ => None,
