@@ -34,6 +34,7 @@ impl LocalMember {
             Request::DeleteOffsets(old) => json_of(Box::pin(self.delete_offsets(&old)).await),
             Request::ForgetStopped(old) => json_of(self.forget_stopped(&old.group).await),
             Request::DiscardDeferred(old) => json_of(self.discard_deferred(&old).await),
+            Request::ResendMessage(resend) => json_of(self.commit_given_up(&resend).await),
             Request::ResendDeadLetters(resend) => json_of(self.resend_dead_letters(resend).await),
             Request::SkipMessage(skip) => json_of(Box::pin(self.skip_message(skip)).await),
             Request::RedeliverMessage(again) => json_of(Box::pin(self.redeliver_message(again)).await),
