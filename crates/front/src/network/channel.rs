@@ -90,6 +90,8 @@ struct TimelyReplies {
     /// member.
     term: u64,
     stored: Range<u64>,
+    /// Counts the times that the client has had a reason to retry a stored message.
+    lapses: u64,
 }
 
 /// The limits from [`Limits`] that apply to one channel.

@@ -8,6 +8,7 @@
 //! | `forwarding` | requests that are forwarded to the leader |
 //! | `handlers` | handlers of all requests |
 //! | `leader_replies` | reads a leader's answers as fast as their client does |
+//! | `repeated_key` | sends that share a unique key on purpose |
 //! | `request_dispatcher` | execution of one client's requests |
 //! | `request_journal` | record of requests, so that a restarted broker can answer them |
 //! | `requests` | table of all request codes and their handlers |
@@ -19,6 +20,7 @@ pub(crate) mod connection;
 pub(crate) mod forwarding;
 pub(crate) mod handlers;
 mod leader_replies;
+mod repeated_key;
 pub(crate) mod request_dispatcher;
 pub(crate) mod request_journal;
 pub(crate) mod requests;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use raftmq_broker::produce::send::{EncodedSend, RecordBuffer, SendTimes, StoredDuplicate, TopicCache};
 use raftmq_message::RecordView;
+use raftmq_message::properties::names;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
 use raftmq_remoting::signature::ONE_WAY_FIELD;
@@ -19,6 +20,7 @@ use crate::remoting::handlers::send_batch::{SendAnswer, SendBatch};
 use crate::remoting::handlers::sending::{
     SendRejection, convert_send, convert_send_back, create_missing_target,
 };
+use crate::remoting::repeated_key::{KeyRun, RepeatedKey};
 use crate::remoting::requests::{Handler, RequestSpec};
 use crate::reply::{Refusal, Reply, write_result};
 
@@ -28,6 +30,7 @@ pub(crate) struct SendDispatcher {
     channel: Arc<Channel>,
     topic: TopicCache,
     producer: LastProducer,
+    repeated_key: RepeatedKey,
 }
 
 /// The producer group of the most recent send on this connection.
@@ -41,7 +44,13 @@ struct LastProducer {
 
 impl SendDispatcher {
     pub(crate) fn new(context: Arc<GroupContext>, channel: Arc<Channel>) -> Self {
-        Self { context, channel, topic: TopicCache::default(), producer: LastProducer::default() }
+        Self {
+            context,
+            channel,
+            topic: TopicCache::default(),
+            producer: LastProducer::default(),
+            repeated_key: RepeatedKey::default(),
+        }
     }
 
     /// Submits the batched sends to the log, and flushes the buffered answers to the client.
@@ -153,7 +162,7 @@ impl SendDispatcher {
     /// Handles a send that might be a duplicate. If it is a retry of a stored message, answers with that message's position;
     /// otherwise stores it as a new message.
     async fn send_deduplicated(
-        &self,
+        &mut self,
         command: &Command,
         records: RecordBuffer,
         encoded: EncodedSend,
@@ -162,6 +171,13 @@ impl SendDispatcher {
         let dedup = &self.context.dedup;
         let first = RecordView::parse(&records.bytes).map_err(|error| Refusal::error(error.to_string()))?;
         let send_times = SendTimes { born_ms: first.born_timestamp_ms(), received_ms: self.last_read_ms() };
+        let key = hash_of((first.topic(), first.property(names::UNIQ_KEY)));
+        let run = KeyRun { key, reply_lapses: self.channel.reply_lapses() };
+        if self.repeated_key.rules_out_retry(run, send_times) {
+            self.repeated_key.record(run, send_times);
+            self.add_encoded(command, &records, &encoded, sends);
+            return Ok(());
+        }
         let candidate = dedup.new_candidate(send_times, self.producer.group);
         self.finish(sends);
         let connections = &self.context.connections;
@@ -174,12 +190,24 @@ impl SendDispatcher {
             self.reply_to_retry(command, &records.keys, &candidate, stored);
             return Ok(());
         }
-        let start = sends.records(&self.context).end();
-        sends.records(&self.context).append(&records);
-        sends.add(&self.context, &self.channel, command, false, &encoded, start);
+        self.repeated_key.record(run, send_times);
+        self.add_encoded(command, &records, &encoded, sends);
         // The message is submitted at once, so that the next search for duplicates finds it.
         self.finish(sends);
         Ok(())
+    }
+
+    /// Adds a send to the batch whose records were taken out of it as a possible duplicate.
+    fn add_encoded(
+        &self,
+        command: &Command,
+        records: &RecordBuffer,
+        encoded: &EncodedSend,
+        sends: &mut SendBatch,
+    ) {
+        let start = sends.records(&self.context).end();
+        sends.records(&self.context).append(records);
+        sends.add(&self.context, &self.channel, command, false, encoded, start);
     }
 
     /// Returns when the client's socket was last read, on the clock used for message timestamps. This is the current request's

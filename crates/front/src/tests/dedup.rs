@@ -293,3 +293,23 @@ async fn send_after_reply_to_retry_is_stored_again() {
     assert_eq!((totals.duplicates_skipped, totals.duplicates_stored), (1, 2));
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sends_that_share_a_key_on_purpose_are_not_looked_up() {
+    const SENDS: u64 = 200;
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(send_with_key(1, "", |_| ())).await;
+    client.write((1..SENDS).map(|_| send_with_key(1, "", |_| ()))).await;
+    for offset in 1..SENDS {
+        assert_eq!(message_position(&client.read_answer().await).0, offset as i64);
+    }
+    let looked_up = f.broker.stats().totals.duplicates_stored;
+    assert!(looked_up < SENDS / 2, "{looked_up} sends were looked up");
+
+    drop(client);
+    f.wait_until(|f| f.broker.context.connections.count() == 0).await;
+    let retry = f.client().await.call_ok(send_with_key(1, "", |_| ())).await;
+    assert_eq!(message_position(&retry).0, SENDS as i64 - 1, "a retry is still recognised");
+    f.stop().await;
+}

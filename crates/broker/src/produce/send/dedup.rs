@@ -15,7 +15,7 @@ use raftmq_store::{IndexFiles, Store, StoreError};
 
 /// A retried send is compared with at most this many stored messages. There can be several candidates, because other unique
 /// keys can have the same hash.
-const DUPLICATE_CANDIDATES_MAX: usize = 8;
+pub const DUPLICATE_CANDIDATES_MAX: usize = 8;
 
 /// Messages that an earlier attempt of the same send has stored.
 #[derive(Clone, Debug, PartialEq, Eq)]

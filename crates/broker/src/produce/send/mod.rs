@@ -27,7 +27,7 @@ mod send_back;
 use std::sync::Arc;
 
 pub use broker_properties::remove_broker_properties;
-pub use dedup::{SendTimes, StoredDuplicate};
+pub use dedup::{DUPLICATE_CANDIDATES_MAX, SendTimes, StoredDuplicate};
 pub(crate) use failed_delivery::{FailedDelivery, MessageCopy};
 pub use message::{SendRequest, TopicCache};
 pub(crate) use records::SendLimits;

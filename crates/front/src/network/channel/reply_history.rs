@@ -12,17 +12,24 @@ impl<S: Sink> Channel<S> {
     pub(crate) fn record_timely_replies(&self, term: u64, stored: Option<Range<u64>>) {
         let mut timely_replies = self.timely_replies.lock();
         let continues_range = timely_replies.term == term && !timely_replies.stored.is_empty();
+        let lapses = timely_replies.lapses + u64::from(stored.is_none());
         let stored = match stored {
             Some(stored) if continues_range => timely_replies.stored.start..stored.end,
             Some(stored) => stored,
             None => 0..0,
         };
-        *timely_replies = TimelyReplies { term, stored };
+        *timely_replies = TimelyReplies { term, stored, lapses };
+    }
+
+    /// Returns a number that grows whenever an answer to a send is late, missed or uncertain.
+    pub(crate) fn reply_lapses(&self) -> u64 {
+        self.timely_replies.lock().lapses
     }
 
     /// Records that the client may have missed the answers to sends that arrived during `time` (ms since the epoch). The member
     /// that forwards the client's requests reports this.
     pub(crate) fn record_missed_replies(&self, time: Range<i64>) {
+        self.timely_replies.lock().lapses += 1;
         let mut missed_replies = self.missed_replies.lock();
         let start =
             if time.start <= missed_replies.end { missed_replies.start.min(time.start) } else { time.start };
