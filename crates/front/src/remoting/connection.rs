@@ -28,6 +28,7 @@ use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
 use crate::network::shares::{Budget, Claim, Holder, ShareExceeded};
 use crate::remoting::forwarding::{RequestForwarder, forward_alone};
+use crate::remoting::hand_backs;
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::request_dispatcher::RequestDispatcher;
 use crate::remoting::request_journal::RequestJournal;
@@ -82,6 +83,7 @@ pub(crate) fn spawn_connection(
         context: context.clone(),
         channel,
         forwarder: None,
+        held_requests: None,
         is_new: inherited.is_none(),
         other_protocol: None,
         journal: None,
@@ -102,6 +104,8 @@ struct Connection {
     dispatcher: RequestDispatcher,
     /// Created when the first request has to be forwarded to the leader.
     forwarder: Option<RequestForwarder>,
+    /// Executes or forwards the requests that must not be refused; see [`hand_backs`]. Created for the first of them.
+    held_requests: Option<Box<RequestForwarder>>,
     /// True until the first request has arrived.
     is_new: bool,
     /// Set if the client does not speak the remoting protocol.
@@ -129,6 +133,7 @@ impl Connection {
         }
         self.input_claim = None;
         self.forwarder = None;
+        self.held_requests = None;
         self.context.close_channel(&self.channel);
         self.context.charge_output(&self.channel);
         if let Err(error) = writing.await {
@@ -275,6 +280,10 @@ impl Connection {
                 self.channel.calls.complete(command);
                 continue;
             }
+            if hand_backs::is_held(&self.channel, &command) {
+                self.hold(&command);
+                continue;
+            }
             if self.should_reconnect(&command) {
                 let refusal = Refusal::new(response::GO_AWAY, "this broker is stopping");
                 self.channel.append(|out| refusal.write(out, command.serialization, command.opaque));
@@ -300,6 +309,16 @@ impl Connection {
         Ok(())
     }
 
+    /// Queues a request that must not be refused. It needs no order among the client's other requests, because the client commits
+    /// past the message only after the answer.
+    fn hold(&mut self, command: &Command) {
+        let held_requests = self
+            .held_requests
+            .get_or_insert_with(|| Box::new(RequestForwarder::apart(&self.context, &self.channel)));
+        held_requests.add(command, None);
+        held_requests.forward_batch();
+    }
+
     /// Serves a request that another member has forwarded.
     ///
     /// # Errors
@@ -322,6 +341,10 @@ impl Connection {
         let result = self.dispatcher.handle(command, sends).await;
         // A leader that is handing over refuses at once, as the forwarding member takes silence for a hang.
         if result.is_ok() || self.context.is_transferring.load(Ordering::Relaxed) {
+            return result;
+        }
+        // Only the forwarding member knows the deadline of a request that it holds, so the request must not wait here.
+        if hand_backs::takes_any_answer_for_success(command) {
             return result;
         }
         // The forwarding member can learn that this member was elected before this member is ready to serve. So wait until it is

@@ -54,6 +54,13 @@ impl RequestForwarder {
         Self::with_connection(channel.id, context, channel)
     }
 
+    /// Returns a forwarder whose requests are independent of the client's other requests, so that neither waits for the other.
+    pub(super) fn apart(context: &Arc<GroupContext>, channel: &Arc<Channel>) -> Self {
+        // The requests get their own connection id. When a stream closes, the leader drops all long-polling pulls with that
+        // stream's connection id, which must not affect the client's other stream.
+        Self::with_connection(context.process.next_connection_id(), context, channel)
+    }
+
     /// Starts forwarding for the client on `channel`. `connection` is the connection id under which the leader serves it.
     fn with_connection(connection: u64, context: &Arc<GroupContext>, channel: &Arc<Channel>) -> Self {
         let queue = Arc::new(ForwardQueue::new(context.clone(), channel.clone(), connection));
@@ -139,12 +146,9 @@ fn require_answer(command: &Command) -> Cow<'_, Command> {
     Cow::Owned(request)
 }
 
-/// Forwards a request independently of the client's other requests, so that neither waits for the other.
+/// Forwards a single request apart from the client's other requests.
 pub(crate) fn forward_alone(context: &Arc<GroupContext>, channel: &Arc<Channel>, command: &Command) {
-    // The request gets its own connection id. When a stream closes, the leader drops all long-polling pulls with that stream's
-    // connection id, which must not affect the client's other stream.
-    let mut forwarder =
-        RequestForwarder::with_connection(context.process.next_connection_id(), context, channel);
+    let mut forwarder = RequestForwarder::apart(context, channel);
     forwarder.add(command, None);
     forwarder.forward_batch();
 }

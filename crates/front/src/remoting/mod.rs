@@ -6,6 +6,7 @@
 //! | `authorization` | checks who sends a request, and whether it may |
 //! | `connection` | task that reads the requests of one client |
 //! | `forwarding` | requests that are forwarded to the leader |
+//! | `hand_backs` | requests whose refusal would lose a message |
 //! | `handlers` | handlers of all requests |
 //! | `leader_replies` | reads a leader's answers as fast as their client does |
 //! | `repeated_key` | sends that share a unique key on purpose |
@@ -18,6 +19,7 @@ mod answers;
 pub(crate) mod authorization;
 pub(crate) mod connection;
 pub(crate) mod forwarding;
+mod hand_backs;
 pub(crate) mod handlers;
 mod leader_replies;
 mod repeated_key;

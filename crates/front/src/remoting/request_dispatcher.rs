@@ -13,6 +13,7 @@ use crate::network::channel::Channel;
 use crate::network::shares::{Budget, Holder};
 use crate::remoting::answers::{claim_body, write_answer};
 use crate::remoting::authorization::{Authorization, Rejection};
+use crate::remoting::hand_backs;
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::handlers::subscription_refresh;
 use crate::remoting::requests::{self, Handler, RequestSpec, ServedBy, is_pop};
@@ -52,8 +53,8 @@ impl RequestDispatcher {
     /// Runs the handler that the request table lists for the request, and answers the client.
     ///
     /// # Errors
-    /// The request needs the leader, and this member is not the leader. The request was neither executed nor answered, so the
-    /// caller can forward it.
+    /// The request needs the leader, and this member is not the leader; or the request is held (see [`hand_backs`]) and was
+    /// refused. It was neither executed nor answered, so the caller can forward it or try it again.
     pub(crate) async fn handle(&mut self, command: &Command, sends: &mut SendBatch) -> Result<(), Refusal> {
         let spec =
             requests::find_spec(command.code).and_then(|spec| check_body_size(spec, command).map(|()| spec));
@@ -312,10 +313,10 @@ impl RequestDispatcher {
         self.send_dispatcher.last_read_ms()
     }
 
-    /// Sends a refusal to the client. If its cause is that this member is not the leader, returns it as an error instead, so that
-    /// the caller can forward the request.
+    /// Sends a refusal to the client. If its cause is that this member is not the leader, or if the request is held,
+    /// returns it as an error instead.
     fn refuse(&self, command: &Command, refusal: Refusal) -> Result<(), Refusal> {
-        if refusal.needs_leader {
+        if refusal.needs_leader || hand_backs::is_held(&self.channel, command) {
             return Err(refusal);
         }
         self.context.stats.count_refusals(requests::is_send(command.code), &refusal, 1);

@@ -21,6 +21,7 @@ use crate::limits::PEEK_BYTES_MAX;
 use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::output_buffer::WRITTEN_COUNTS_AT;
+use crate::remoting::hand_backs::takes_any_answer_for_success;
 use crate::remoting::handlers::pull::write_retry_reply;
 use crate::remoting::requests::{self, Handler};
 use crate::reply::{Refusal, may_be_refused};
@@ -130,9 +131,10 @@ impl RequestJournal {
 
     /// Records a request that is about to be handled. `behind` is the number of bytes that follow it in the input read so far.
     pub(crate) fn record(&mut self, command: &Command, behind: usize) {
-        // `may_be_refused` excludes consumer offset queries: the next process could only answer them with an error, which clients
-        // misread as "no offset".
-        if !command.is_oneway() && !command.is_response() && may_be_refused(command.code) {
+        // The next process could only answer with an error. Clients misread that as "no offset" after a consumer offset query,
+        // and the Go client as a success after a send-back.
+        let understands_error = may_be_refused(command.code) && !takes_any_answer_for_success(command);
+        if !command.is_oneway() && !command.is_response() && understands_error {
             self.record_request(command);
         }
         self.record_next_frame(self.received_bytes - behind as u64);

@@ -5,6 +5,8 @@ use raftmq_remoting::header::SendBackHeader;
 
 use super::*;
 
+mod go_client;
+
 const CONSUMER_GROUP: &str = "G";
 
 /// Builds a send-back request for the message at the physical offset `offset`, with a limit of 2 retries.

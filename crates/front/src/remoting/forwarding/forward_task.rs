@@ -10,7 +10,6 @@ use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX};
 use crate::network::mux::MuxSession;
 use crate::remoting::forwarding::leader_stream::LeaderStream;
 use crate::remoting::forwarding::queue::ForwardQueue;
-use crate::remoting::forwarding::request::Request;
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::request_dispatcher::{ForwardAlone, RequestDispatcher};
 
@@ -91,15 +90,23 @@ async fn serve_locally(queue: &ForwardQueue, dispatcher: &mut RequestDispatcher)
     let count = requests.len();
     let mut sends = SendBatch::with_capacity(requests.iter().map(|request| request.frame.len()).sum());
     while let Some(mut request) = requests.pop_front() {
+        // The earlier requests may have taken so long that the client has given this one up.
+        if request.reply_to.is_held && request.deadline <= Instant::now() {
+            queue.requeue(request);
+            continue;
+        }
         // From here on the dispatcher counts the request as in flight, so the guard must stop counting it.
         request.guard = None;
         let Some(command) = request.command() else { continue };
         let command = if request.reply_to.is_oneway { command.oneway() } else { command };
-        if dispatcher.handle(&command, &mut sends).await.is_err() {
-            let guard = Some(queue.open_request(request.frame.len()));
-            queue.requeue(Request { guard, ..request.retry_later() });
+        let Err(refusal) = dispatcher.handle(&command, &mut sends).await else { continue };
+        request.guard = Some(queue.open_request(request.frame.len()));
+        if refusal.needs_leader {
+            queue.requeue(request.retry_later());
             // This member may serve again in a moment, and the later requests must not be the first then.
             requests.drain(..).for_each(|later| queue.requeue(later));
+        } else {
+            queue.retry_or_drop(request, refusal);
         }
     }
     dispatcher.finish(&mut sends);

@@ -301,6 +301,11 @@ fn copy_replies(
             queue.requeue(request.retry_later());
             continue;
         }
+        if request.reply_to.is_held && code != response::SUCCESS {
+            let refusal = Command::decode(frame).ok().and_then(|answer| Refusal::check(answer).err());
+            queue.retry_or_drop(request, refusal.unwrap_or_else(Refusal::leader_gone));
+            continue;
+        }
         let waited = now.saturating_duration_since(request.forwarded_at);
         // A pull may be held on purpose, so its time says nothing about forwarding.
         if !request.is_pull {

@@ -13,9 +13,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::group::group_context::GroupContext;
-use crate::limits::{LEADER_WAIT_MAX, ROUTE_QUERY_TIMEOUT, SEND_LEADER_WAIT_MAX};
+use crate::limits::{HELD_RETRY_DELAY, LEADER_WAIT_MAX, ROUTE_QUERY_TIMEOUT, SEND_LEADER_WAIT_MAX};
 use crate::network::channel::Channel;
 use crate::remoting::forwarding::request::{OpenRequestGuard, ReplyTarget, Request};
+use crate::remoting::hand_backs;
 use crate::reply::Refusal;
 
 pub(super) struct ForwardQueue {
@@ -128,13 +129,24 @@ impl ForwardQueue {
         self.is_client_gone.load(Ordering::Relaxed)
     }
 
-    /// Appends a refusal to the client's output. Nothing is sent for a one-way request, or for a temporary error in reply to a
-    /// consumer offset query, which clients would misread as "no offset".
+    /// Appends a refusal to the client's output. Nothing is sent for a one-way or held request, or for a temporary error in
+    /// reply to a consumer offset query, which clients would misread as "no offset".
     pub(super) fn refuse(&self, reply_to: &ReplyTarget, refusal: &Refusal) {
         self.context.stats.count_refusals(requests::is_send(reply_to.code), refusal, 1);
-        if !reply_to.is_oneway && !refusal.is_withheld(reply_to.code) {
+        if reply_to.is_held {
+            hand_backs::log_dropped(&self.context, &self.channel, refusal);
+        } else if !reply_to.is_oneway && !refusal.is_withheld(reply_to.code) {
             self.channel.append(|out| refusal.write(out, reply_to.serialization, reply_to.opaque));
         }
+    }
+
+    /// Queues a held request again after the leader has refused it, or drops it if another attempt is useless.
+    pub(super) fn retry_or_drop(&self, request: Request, refusal: Refusal) {
+        if !hand_backs::is_worth_another_attempt(&refusal) {
+            return self.refuse(&request.reply_to, &refusal);
+        }
+        let not_before = Some(request.deadline.min(Instant::now() + HELD_RETRY_DELAY));
+        self.requeue(Request { not_before, last_refusal: Some(Box::new(refusal)), ..request });
     }
 
     /// Extends, once, the deadline of each expired send whose topic no other broker group accepts. Waiting is better than
@@ -185,7 +197,9 @@ impl ForwardQueue {
             let remark = no_leader
                 .map_or("the leader was not ready in time".into(), |no_leader| no_leader.remark.clone());
             let refusal = Refusal::unavailable(remark);
-            late.iter().for_each(|request| self.refuse(&request.reply_to, &refusal));
+            for request in &late {
+                self.refuse(&request.reply_to, request.last_refusal.as_deref().unwrap_or(&refusal));
+            }
             self.channel.flush();
         }
         self.waiting.lock().requests.iter().map(|request| request.deadline).min()

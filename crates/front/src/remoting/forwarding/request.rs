@@ -11,8 +11,9 @@ use tokio::time::Instant;
 use crate::group::process_context::ProcessContext;
 use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX, OFFSET_QUERY_LEADER_WAIT_MAX};
 use crate::network::channel::Channel;
+use crate::remoting::hand_backs;
 use crate::remoting::requests::{self, RequestSpec};
-use crate::reply::may_be_refused;
+use crate::reply::{Refusal, may_be_refused};
 
 /// A client's request that is being forwarded to the leader.
 pub(super) struct Request {
@@ -35,6 +36,8 @@ pub(super) struct Request {
     pub(super) not_before: Option<Instant>,
     /// True once later requests have gone to another leader, so that this one must not be forwarded again.
     pub(super) is_overtaken: bool,
+    /// The refusal of the latest attempt at a held request.
+    pub(super) last_refusal: Option<Box<Refusal>>,
     pub(super) guard: Option<OpenRequestGuard>,
     /// Counts the request as unanswered in its queue until it is dropped. A pull has none, as it may be held for long.
     pub(super) _unanswered: Option<Arc<()>>,
@@ -57,6 +60,7 @@ impl Request {
             forwarded_at: now,
             not_before: None,
             is_overtaken: false,
+            last_refusal: None,
             guard: Some(guard),
             _unanswered: None,
         }
@@ -91,12 +95,15 @@ pub(super) struct ReplyTarget {
     pub(super) opaque: i32,
     pub(super) serialization: Serialization,
     pub(super) is_oneway: bool,
+    /// True if the client would take a refusal for a success; see [`hand_backs`].
+    pub(super) is_held: bool,
 }
 
 impl ReplyTarget {
     pub(super) fn from_command(command: &Command) -> Self {
         let Command { code, opaque, serialization, .. } = *command;
-        Self { code, opaque, serialization, is_oneway: command.is_oneway() }
+        let is_held = hand_backs::takes_any_answer_for_success(command);
+        Self { code, opaque, serialization, is_oneway: command.is_oneway(), is_held }
     }
 
     /// Returns how long the request is allowed to wait for a leader. Consumer offset queries have a limit of their own, because

@@ -19,6 +19,7 @@ use crate::limits::{BATCH_REPLY_IDS_MAX, LATE_REPLY_THRESHOLD, POOLED_BATCH_BYTE
 use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::in_flight::InFlightGuard;
+use crate::remoting::hand_backs;
 use crate::reply::Refusal;
 use raftmq_broker::produce::send::{BufferPosition, EncodedSend, REGION_NAME, RecordBuffer};
 
@@ -39,6 +40,8 @@ struct PendingReply {
     opaque: i32,
     serialization: Serialization,
     is_oneway: bool,
+    /// True if the client would take a refusal for a success; see [`hand_backs`].
+    is_held: bool,
     /// True if the answer consists of a response code only.
     is_code_only: bool,
     queue_id: i32,
@@ -49,6 +52,22 @@ struct PendingReply {
     key_end: usize,
     /// The topic of a message that can be recalled.
     timer_topic: Option<Box<str>>,
+}
+
+impl PendingReply {
+    fn write_refusal(
+        &self,
+        context: &GroupContext,
+        channel: &Channel,
+        out: &mut BytesMut,
+        refusal: &Refusal,
+    ) {
+        if self.is_held {
+            hand_backs::log_dropped(context, channel, refusal);
+        } else {
+            refusal.write(out, self.serialization, self.opaque);
+        }
+    }
 }
 
 impl SendBatch {
@@ -103,6 +122,7 @@ impl SendBatch {
             opaque: request.opaque,
             serialization: request.serialization,
             is_oneway: request.is_oneway(),
+            is_held: hand_backs::is_held(channel, request),
             is_code_only: code_only,
             queue_id: encoded.queue_id,
             records: encoded.records,
@@ -196,7 +216,7 @@ impl PendingSends {
                 at += reply.records as usize;
                 key_start = reply.key_end;
                 if !reply.is_oneway {
-                    Self::write_stored(context, out, reply, own, key, trace_on);
+                    self.write_stored(context, out, reply, own, key, trace_on);
                 }
             }
         });
@@ -215,6 +235,7 @@ impl PendingSends {
 
     /// Encodes the answer to one committed send: success, or a refusal if its topic was deleted in the meantime.
     fn write_stored(
+        &self,
         context: &GroupContext,
         out: &mut BytesMut,
         reply: &PendingReply,
@@ -228,7 +249,7 @@ impl PendingSends {
             context.stats.count_put_failed(1);
             let deleted = Refusal::from(Error::TopicDeleted);
             context.stats.count_refusals(true, &deleted, 1);
-            return deleted.write(out, reply.serialization, reply.opaque);
+            return reply.write_refusal(context, &self.channel, out, &deleted);
         }
         let written = if reply.is_code_only {
             write_response(out, reply.serialization, reply.opaque, response::SUCCESS, None, &[], &[])
@@ -247,14 +268,14 @@ impl PendingSends {
         }
     }
 
-    /// Counts all of these sends as failed, and answers each with `refusal` unless it is one-way.
+    /// Counts all of these sends as failed, and answers each with `refusal` unless it is one-way or held.
     fn refuse(&mut self, context: &GroupContext, refusal: &Refusal) {
         self.in_flight_guard = None;
         context.stats.count_put_failed(self.replies.len() as u64);
         context.stats.count_refusals(true, refusal, self.replies.len() as u64);
         self.channel.append(|out| {
             for reply in self.replies.iter().filter(|reply| !reply.is_oneway) {
-                refusal.write(out, reply.serialization, reply.opaque);
+                reply.write_refusal(context, &self.channel, out, refusal);
             }
         });
     }
@@ -333,6 +354,7 @@ mod tests {
             opaque: 5,
             serialization: Serialization::Json,
             is_oneway: false,
+            is_held: false,
             is_code_only: false,
             queue_id: 0,
             records: 2,

@@ -1,0 +1,232 @@
+//! Tests that the Go client gets no refusal of a send-back, which it would take for a success, while other clients do.
+
+use std::sync::atomic::Ordering;
+
+use raftmq_remoting::command::language;
+use raftmq_testkit::FakeUsageDisk;
+
+use super::super::full_disk::BlockedSyncDisk;
+use super::super::shares::{SharedGroup, account, by};
+use super::super::test_cluster::TestCluster;
+use super::*;
+use crate::remoting::forwarding::forward_alone;
+use crate::remoting::handlers::send_batch::SendBatch;
+use crate::remoting::request_dispatcher::RequestDispatcher;
+
+fn from_go(request: Command) -> Command {
+    Command { language: language::GO, version: 317, ..request }
+}
+
+fn physical_offset(answer: &Command) -> i64 {
+    OffsetMessageId::parse(&SendResponse::decode(answer).unwrap().msg_id).unwrap().physical_offset as i64
+}
+
+fn count_retries(broker: &BrokerServer) -> u64 {
+    broker.context.replica.store().queue("SCHEDULE_TOPIC_XXXX", 2).map_or(0, |queue| queue.max_offset())
+}
+
+/// Counts the requests that `broker` has given up.
+fn count_refusals(broker: &BrokerServer) -> u64 {
+    broker.context.stats.refusals(false).iter().map(|(_, count)| count).sum()
+}
+
+/// Fails if the broker has answered anything since the client's last call.
+async fn assert_no_answer(client: &mut Client) {
+    const UNKNOWN_CODE: i32 = 9999;
+    client.call(Command::request(UNKNOWN_CODE, Ext::new())).await;
+}
+
+/// Fails unless `broker` gives up the request of a Go client without answering it.
+async fn assert_dropped(broker: &BrokerServer, request: Command) {
+    let mut client = Client::connect(broker.address).await;
+    let before = count_refusals(broker);
+    client.write([from_go(request)]).await;
+    wait_until(|| count_refusals(broker) > before).await;
+    assert_no_answer(&mut client).await;
+}
+
+/// Fails unless a client other than Go's gets a refusal with this code, and Go's gets nothing.
+async fn assert_refused_except_to_go(broker: &BrokerServer, request: Command, code: i32) {
+    let answer = Client::connect(broker.address).await.call(request.clone()).await;
+    assert_eq!(answer.code, code, "{:?}", answer.remark);
+    assert_dropped(broker, request).await;
+}
+
+/// Stores a message and its first retry, so that the retry topic exists. Returns a send-back of that message.
+async fn store_first_retry(leader: &BrokerServer) -> Command {
+    store_group(&leader.context.broker, SubscriptionGroup::new(CONSUMER_GROUP)).await.unwrap();
+    let mut client = Client::connect(leader.address).await;
+    let request = send_back(physical_offset(&client.call_ok(send("T", "fails")).await), 0);
+    client.call_ok(from_go(request.clone())).await;
+    wait_until(|| count_retries(leader) == 1).await;
+    request
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_on_full_disk_is_dropped_and_never_applied() {
+    let disk = FakeUsageDisk::default();
+    let cluster = TestCluster::start_in_worlds(&[], |_| disk.world()).await;
+    let at = cluster.leader().await;
+    let ((leader, group), (follower, _)) = (&cluster.members[at], &cluster.members[(at + 1) % 3]);
+    let request = store_first_retry(leader).await;
+
+    disk.set_free_bytes(0);
+    wait_until(|| group.check_disk_space().is_err()).await;
+    for broker in [leader, follower] {
+        assert_refused_except_to_go(broker, request.clone(), response::SERVICE_NOT_AVAILABLE).await;
+    }
+
+    disk.set_free_bytes(1 << 40);
+    wait_until(|| group.check_disk_space().is_ok()).await;
+    for broker in [leader, follower] {
+        Client::connect(broker.address).await.call_ok(from_go(request.clone())).await;
+    }
+    assert!(leader.context.replica.wait_until_visible().await);
+    assert_eq!(count_retries(leader), 3, "the dropped requests have stored nothing");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_outlasts_a_change_of_leader_and_is_dropped_without_one() {
+    let mut cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let request = store_first_retry(&cluster.members[at].0).await;
+    let mut client = cluster.client(at).await;
+    client.call_ok(from_go(request.clone())).await;
+    cluster.transfer_leadership().await;
+    client.call_ok(from_go(request.clone())).await;
+
+    cluster.stop_majority().await;
+    let broker = &cluster.members[0].0;
+    assert_refused_except_to_go(broker, request.clone(), response::SERVICE_NOT_AVAILABLE).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_is_dropped_if_the_leader_is_lost_with_it() {
+    let cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let (leader, follower) = (&cluster.members[at].0, &cluster.members[(at + 1) % 3].0);
+    let request = store_first_retry(leader).await;
+    // The follower's connection to the leader is replaced by one that ends after the request.
+    let network = World::system().network;
+    let listener = network.listen(free_address()).unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (near, far) = tokio::join!(network.connect(&address), listener.accept());
+    let (mux, _reader) = follower.context.process.open_mux(near.unwrap());
+    let (writing, closing, mut far) = (mux.clone(), mux.clone(), far.unwrap().0);
+    tokio::spawn(async move { writing.write_loop().await });
+    let losing = tokio::spawn(async move {
+        let mut received = Vec::new();
+        while !String::from_utf8_lossy(&received).contains("delayLevel") {
+            assert!(far.read_buf(&mut received).await.unwrap() > 0);
+        }
+        closing.close();
+    });
+    follower.context.mux_sessions.set_session(at as u64 + 1, Some(mux));
+
+    assert_dropped(follower, request).await;
+    losing.await.unwrap();
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_is_dropped_after_a_permanent_error() {
+    let group = SharedGroup::start(Limits::default()).await;
+    let mut client = Client::connect(group.leader.address).await;
+    let valid = send_back(physical_offset(&client.call_ok(by("bob", send("T", "fails"))).await), 0);
+    let mut of_invalid_group = valid.clone();
+    of_invalid_group.ext.set("group", "no such group");
+    let without_header = Command::request(request::CONSUMER_SEND_MSG_BACK, Ext::new());
+    for broker in [&group.leader, &group.follower] {
+        for request in [
+            by("mallory", valid.clone()),
+            by("alice", send_back(1, 0)),
+            by("alice", of_invalid_group.clone()),
+            by("alice", without_header.clone()),
+        ] {
+            let code = Client::connect(broker.address).await.call(request.clone()).await.code;
+            assert!(![response::SUCCESS, response::SERVICE_NOT_AVAILABLE].contains(&code), "{request:?}");
+            assert_dropped(broker, request).await;
+        }
+    }
+    group.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_beyond_a_share_is_held_without_delaying_other_requests() {
+    let group = SharedGroup::start(Limits::default()).await;
+    let mut client = Client::connect(group.leader.address).await;
+    let offset = physical_offset(&client.call_ok(by("bob", send("T", "fails"))).await);
+    let request = by("alice", send_back(offset, 0));
+    client.call_ok(by("bob", send_back(offset, 0))).await;
+    let queue = [("topic", "T"), ("queueId", "0")].into_iter().collect();
+    let query = by("alice", Command::request(request::GET_MAX_OFFSET, queue));
+    let failed_attempts = || group.leader.stats().totals.put_failed;
+    for broker in [&group.leader, &group.follower] {
+        let claim =
+            account(&group.leader, "alice").claim(Budget::InFlight, Limits::default().bytes_in_flight + 1);
+        assert_refused_except_to_go(broker, request.clone(), response::SERVICE_NOT_AVAILABLE).await;
+
+        let mut client = Client::connect(broker.address).await;
+        let before = failed_attempts();
+        client.write([from_go(request.clone())]).await;
+        wait_until(|| failed_attempts() > before).await;
+        client.call_ok(query.clone()).await;
+        drop(claim);
+        assert_eq!(client.read_answer().await.code, response::SUCCESS);
+    }
+    group.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_is_dropped_by_an_overloaded_or_stopping_broker() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), BlockedSyncDisk::default());
+    let (broker, group) = disk.start_broker(dir.path()).await;
+    let request = store_first_retry(&broker).await;
+
+    disk.0.store(true, Ordering::Relaxed);
+    let mut waiting = Client::connect(broker.address).await;
+    waiting.write([request.clone()]).await;
+    let busy_after = broker.context.broker.settings().busy_after;
+    wait_until(|| broker.context.open_sends.oldest_age().is_some_and(|age| age > busy_after)).await;
+    assert_refused_except_to_go(&broker, request.clone(), response::SERVICE_NOT_AVAILABLE).await;
+    disk.0.store(false, Ordering::Relaxed);
+    assert_eq!(waiting.read_answer().await.code, response::SUCCESS);
+
+    let mut client = Client::connect(broker.address).await;
+    assert_no_answer(&mut client).await;
+    let before = count_refusals(&broker);
+    broker.context.replica.stop();
+    // Other clients of this version are told to reconnect.
+    client.write([Command { version: 493, ..from_go(request) }]).await;
+    wait_until(|| count_refusals(&broker) > before).await;
+    assert_no_answer(&mut client).await;
+    broker.shutdown().await;
+    group.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_is_dropped_if_the_log_refuses_its_copy() {
+    let disk = FakeUsageDisk::default();
+    let cluster = TestCluster::start_in_worlds(&[], |_| disk.world()).await;
+    let (leader, group) = &cluster.members[cluster.leader().await];
+    let request = store_first_retry(leader).await;
+    let mut client = Client::connect(leader.address).await;
+    assert_no_answer(&mut client).await;
+    let peer = client.stream.local_addr().unwrap();
+    let channel = leader.context.connections.all().into_iter().find(|channel| channel.peer == peer).unwrap();
+    let mut dispatcher = RequestDispatcher::new(leader.context.clone(), channel, forward_alone);
+    let mut sends = SendBatch::default();
+    for request in [Command { opaque: 70, ..from_go(request.clone()) }, Command { opaque: 71, ..request }] {
+        dispatcher.handle(&request, &mut sends).await.unwrap();
+    }
+
+    disk.set_free_bytes(0);
+    wait_until(|| group.check_disk_space().is_err()).await;
+    dispatcher.finish(&mut sends);
+    let answer = client.read_answer().await;
+    assert_eq!((answer.opaque, answer.code), (71, response::SERVICE_NOT_AVAILABLE));
+    assert_no_answer(&mut client).await;
+    cluster.stop().await;
+}
