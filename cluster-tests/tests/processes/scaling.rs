@@ -610,6 +610,37 @@ fn retired_broker_group_hands_over_its_topics_and_delayed_messages_once_its_cons
 }
 
 #[test]
+fn retirement_waits_for_lite_topics_whose_clients_are_offline() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    for command in [
+        "cluster add-broker broker-b --yes",
+        "topic create Chats --broker broker-b --type lite",
+        "group create agents --orderly true --attribute lite.bind.topic=Chats",
+        "group create audit --orderly true --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=true",
+        "send Chats hello --lite-topic alice",
+        "send Chats hello --lite-topic bob --property INNER_MULTI_DISPATCH=%LMQ%kitchen",
+    ] {
+        cluster.succeed(1, command);
+    }
+    wait_until("the messages", || cluster.json(1, "group show audit")["lag"] == 2);
+    // A consumer group that reads all lite topics does not stand in for their subscribers.
+    cluster.succeed(1, "offset reset audit Chats --to last --yes");
+    let plan = cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
+    assert!(plan.contains("has read each lite topic") && plan.contains("A light queue that no"), "{plan}");
+    let wait_for = |name: &str| {
+        let reason = format!("the lite topic {name} of Chats on broker-b");
+        wait_until(&reason, || cluster.succeed(2, "cluster layout").contains(&reason));
+    };
+    wait_for("alice");
+    cluster.succeed(1, "offset reset agents Chats --lite-topic alice --to last --yes");
+    wait_for("bob");
+    cluster.succeed(1, "topic delete Chats --broker broker-b --yes");
+    assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
+    assert_eq!(cluster.json(1, "topic show Chats")["message_type"], "LITE");
+}
+
+#[test]
 fn topic_is_resized_and_spread_inside_the_cluster() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);

@@ -363,6 +363,23 @@ pub(crate) struct Remains {
     pub(crate) laggard: Option<Laggard>,
     pub(crate) has_transactions: bool,
     pub(crate) messages: u64,
+    /// Set if nothing but a lite topic makes `laggard` lag. A controller of an earlier release waits for `laggard` alone.
+    #[serde(default)]
+    pub(crate) unread_lite_topic: Option<UnreadLiteTopic>,
+    /// True if consumer groups subscribe to lite topics here.
+    #[serde(default)]
+    pub(crate) has_lite_topics: bool,
+    #[serde(default)]
+    pub(crate) has_light_queues: bool,
+}
+
+/// A lite topic with messages that no consumer group has begun to read.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct UnreadLiteTopic {
+    pub(crate) parent: String,
+    pub(crate) name: String,
+    /// One of the consumer groups that could subscribe to it.
+    pub(crate) group: String,
 }
 
 /// One broker's result of a search.

@@ -9,17 +9,19 @@ use base64::engine::general_purpose::STANDARD;
 use raftmq_api::{ListTransactions, Problem, ProblemKind};
 use raftmq_broker::metadata::{Definition, perm};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
+use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{HandoverCommand, Topic};
 use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC};
 use raftmq_message::{RecordView, timer};
+use raftmq_store::{NO_PARENT, StoreError};
 use tokio::time::sleep;
 
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use crate::call::{Cargo, CargoItem, Laggard, Remains};
+use crate::call::{Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
 
 /// One piece of cargo has about this many bytes.
 const CARGO_BYTES: usize = 128 << 10;
@@ -68,18 +70,62 @@ impl LocalMember {
         // A transaction that is committed meanwhile shows as a lag.
         let transactions =
             self.list_transactions(&ListTransactions { limit: Some(1), ..Default::default() })?;
+        // A lite topic that a consumer begins meanwhile shows as a lag too.
+        let subscribers = self.subscribing_groups();
+        let unread = self.unread_lite_topic(&subscribers).map_err(unreadable)?;
         let groups = self.group_names().into_iter().filter_map(|name| self.existing_group(&name).ok());
         let summaries: Vec<_> = groups.map(|group| self.group_summary(&group)).collect::<Result<_, _>>()?;
         let oldest = summaries.into_iter().filter(|group| group.lag > 0).max_by_key(|group| group.lag_ms);
         let has_transactions = !transactions.items.is_empty();
         let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
+        let is_nearly_empty = !has_old_lag && !has_transactions && unread.is_none();
+        let unread_lite_topic = unread.filter(|_| oldest.is_none());
+        let laggard =
+            oldest.map(|group| group.name).or_else(|| Some(unread_lite_topic.as_ref()?.group.clone()));
+        let children = self.broker().replica().store().children();
+        let has_children = |parent: &str| children.of_parent(parent, 0).next().is_some();
         Ok(Remains {
             is_handing_over: self.handover().is_some(),
-            is_nearly_empty: !has_old_lag && !has_transactions,
-            laggard: oldest.map(|group| Laggard::Group(group.name)),
+            is_nearly_empty,
+            laggard: laggard.map(Laggard::Group),
             has_transactions,
             messages: topics.iter().map(|topic| self.broker().message_count(topic)).sum(),
+            unread_lite_topic,
+            has_lite_topics: subscribers.keys().any(|parent| has_children(parent)),
+            has_light_queues: has_children(NO_PARENT),
         })
+    }
+
+    /// Returns the consumer groups that read only the lite topics to which their clients subscribe, by parent.
+    fn subscribing_groups(&self) -> BTreeMap<String, Vec<String>> {
+        let mut by_parent = BTreeMap::<_, Vec<_>>::new();
+        let groups = self.state().groups.all();
+        for lite in groups.iter().filter_map(|group| group.lite()).filter(|lite| !lite.is_wildcard) {
+            by_parent.entry(lite.parent.to_owned()).or_default().push(lite.name.to_owned());
+        }
+        by_parent
+    }
+
+    /// Finds a lite topic with messages that none of these consumer groups has begun. No lag covers such messages while their
+    /// client is offline. May block on disk reads.
+    fn unread_lite_topic(
+        &self,
+        subscribers: &BTreeMap<String, Vec<String>>,
+    ) -> Result<Option<UnreadLiteTopic>, StoreError> {
+        let replica = self.broker().replica();
+        for (parent, groups) in subscribers {
+            for child in replica.store().children().of_parent(parent, 0) {
+                let has_begun =
+                    |group: &String| self.state().offsets.get(group, parent, child.queue_id).is_some();
+                if !groups.iter().any(has_begun)
+                    && ChildReader::new(replica, child.clone()).unexpired_from(0, true)? < child.offsets().end
+                {
+                    let (parent, name) = (parent.clone(), child.name.clone());
+                    return Ok(groups.first().cloned().map(|group| UnreadLiteTopic { parent, name, group }));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the next delayed messages or dead letters that no other broker group has yet. May block on disk reads.

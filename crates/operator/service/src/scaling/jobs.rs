@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::home::Home;
 use super::shapes::Shapes;
-use crate::call::{AddedQueues, Call, Cargo, CargoItem, Laggard, Remains};
+use crate::call::{AddedQueues, Call, Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
 use crate::layout::{Aim, Job, JobReport, Phase, Reshape};
 
 /// One round of a handover copies messages for this long, and then looks whether the change was cancelled.
@@ -205,6 +205,9 @@ fn consumption_by(laggard: &Laggard, broker: &str) -> Translated {
 }
 
 fn obstacle(broker: &str, remains: Remains) -> Option<Translated> {
+    if let Some(UnreadLiteTopic { parent, name, .. }) = remains.unread_lite_topic {
+        return Some(tr_all!("layout-consumer-to-read-lite-topic", name, parent, broker));
+    }
     match remains.laggard {
         Some(laggard) => Some(consumption_by(&laggard, broker)),
         None => remains.has_transactions.then(|| tr_all!("layout-open-transactions-of-see-raftmq", broker)),
