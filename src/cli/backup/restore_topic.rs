@@ -9,10 +9,10 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use raftmq_api::text::counted;
-use raftmq_api::{ChangeTopic, CreateTopic, ProblemKind, Service, TopicPermission};
+use raftmq_api::{ChangeTopic, CreateTopic, GetTopic, ProblemKind, Service, TopicPermission, split_answer};
 use raftmq_broker::metadata::perm;
 use raftmq_broker::queue::copies::resent_properties;
-use raftmq_broker::state::Topic;
+use raftmq_broker::state::{MESSAGE_TYPE, MessageType, Topic};
 use raftmq_client::{
     Client, ClientConfig, Message, MessageExt, MessageQueue, Producer, PullConsumer, PullOptions,
 };
@@ -90,6 +90,9 @@ pub(super) async fn run(
     let messages = || TopicMessages::new(backup, name, &incarnation);
     let queues = incarnation.queues.max(settings.queues());
     let is_new = target.create(queues).await?;
+    if settings.is_parent() && args.append && !is_new {
+        target.check_may_become_parent(name).await?;
+    }
     let present_queues = target.wait_for_route().await?;
     let restored = if args.append {
         QueueCounts::new()
@@ -101,8 +104,7 @@ pub(super) async fn run(
     if skipped < incarnation.messages {
         let queues = Some(queues.max(present_queues));
         // A message enters its lite topic only if its topic is a parent by then.
-        let is_parent = settings.is_parent() && (is_new || !args.append);
-        let attributes = Vec::from_iter(is_parent.then(|| "message.type=LITE".to_owned()));
+        let attributes = Vec::from_iter(settings.is_parent().then(parent_attribute));
         let open = ChangeTopic { read_queues: queues, write_queues: queues, attributes, ..target.change() };
         target.service.execute(open.into()).await?;
         let sent = AtomicU64::new(skipped);
@@ -123,7 +125,18 @@ pub(super) async fn run(
     let sent = counted(incarnation.messages - skipped, "message");
     let before = if skipped > 0 { format!("; it had {skipped} already") } else { String::new() };
     print_line(format_args!("{} on {} is restored with {sent}{before}", target.topic, target.broker))?;
+    if incarnation.in_light_queues > 0 {
+        let listed = counted(incarnation.in_light_queues, "message");
+        print_line(format_args!(
+            "light queues are not restored, so their consumers do not get {listed} of the backup"
+        ))?;
+    }
     Ok(print_line("consumer groups do not get their offsets back: see `raftmq offset reset --help`")?)
+}
+
+/// Returns the attribute that makes a topic a parent of lite topics.
+fn parent_attribute() -> String {
+    format!("{MESSAGE_TYPE}={}", MessageType::Lite.name())
 }
 
 impl Target {
@@ -164,6 +177,27 @@ impl Target {
             Err(problem) if problem.kind == ProblemKind::Exists => Ok(false),
             Err(problem) => Err(problem.into()),
         }
+    }
+
+    /// Fails if the topic is in use for other messages than those of lite topics. A topic without a type that has the name from
+    /// the backup is the parent itself, which a producer has created again.
+    async fn check_may_become_parent(&self, old_name: &str) -> anyhow::Result<()> {
+        let Self { topic, broker, .. } = self;
+        let answer = self.service.execute(GetTopic { topic: topic.clone() }.into()).await?;
+        let configs = split_answer::<raftmq_api::Topic>(&answer)?.0.configs;
+        let config = configs.iter().find(|config| config.broker == *broker);
+        let config =
+            config.with_context(|| format!("{broker} does not report the settings of {topic}: try again"))?;
+        ensure!(
+            config
+                .attributes
+                .get(MESSAGE_TYPE)
+                .map_or(topic == old_name, |kind| kind == MessageType::Lite.name()),
+            "cannot restore the lite topics, because {topic} is not a parent of lite topics. Restore --into a \
+             new topic, or first run `raftmq topic change {topic} --attribute {}`",
+            parent_attribute()
+        );
+        Ok(())
     }
 
     async fn apply(&self, settings: &Topic) -> anyhow::Result<()> {

@@ -8,7 +8,7 @@ use raftmq_api::text::{counted, quoted};
 use raftmq_broker::consume::retry_queues::is_resent_into_child;
 use raftmq_broker::state::{Removal, Removals, State, Topic, TopicCommand, Topics};
 use raftmq_client::MessageExt;
-use raftmq_message::record::{RecordIter, RecordView};
+use raftmq_message::record::{RecordIter, RecordView, sys_flag};
 use raftmq_raft::{MessagePosition, Table, commands, snapshot_tables};
 use raftmq_store::{FRAME_HEADER_BYTES, FrameKind};
 
@@ -20,6 +20,8 @@ use crate::cli::log_reader::{Found, Frame, Frames};
 pub(super) struct Incarnation {
     pub(super) settings: Option<Topic>,
     pub(super) messages: u64,
+    /// The number of these messages that were in light queues too.
+    pub(super) in_light_queues: u64,
     /// The number of queues that the messages need. The topic may have shrunk since they were stored.
     pub(super) queues: u32,
     /// The physical offset of the first entry with a message.
@@ -50,11 +52,13 @@ pub(super) async fn find(
                 _ => {}
             }
         }
-        for (queue, _) in records_of(&frame, name)? {
+        for (queue, record) in records_of(&frame, name)? {
             if current.messages == 0 {
                 current.start = frame.header.physical_offset;
             }
             current.messages += 1;
+            current.in_light_queues +=
+                u64::from(RecordView::parse(&record)?.sys_flag() & sys_flag::IN_LIGHT_QUEUES != 0);
             current.queues = current.queues.max(queue + 1);
         }
         current.before_entry = frame.header.index + 1;

@@ -53,3 +53,27 @@ fn deleted_topic_returns_with_its_queues_order_ids_and_settings() {
     site.manage("backup copy", "is complete");
     refuses("--topic Orders", "Choose one");
 }
+
+#[test]
+fn appended_messages_return_to_their_lite_topics() {
+    let site = Site::start();
+    site.manage("topic create Chats --type lite", "");
+    site.client("send Chats hello --lite-topic alice", "");
+    site.client("send Chats again --lite-topic alice --property INNER_MULTI_DISPATCH=%LMQ%kitchen", "");
+    site.manage("topic delete Chats --yes", "");
+    site.manage("backup copy", "is complete");
+
+    // A producer creates the topic again, but not as a parent.
+    site.client("send Chats newer", "");
+    site.manage("restore copy --topic Chats --append", "their consumers do not get 1 message");
+    let children = format!("topic children Chats --json {}", site.admin(1));
+    wait_until("the lite topic", || {
+        let listed: Value = serde_json::from_str(&site.folder.run(&children).1).unwrap_or_default();
+        listed["items"][0]["name"] == "alice" && listed["items"][0]["max_offset"] == 2
+    });
+
+    site.client("send Other newer", "");
+    let into_other = format!("restore copy --topic Chats --into Other --append {}", site.admin(1));
+    site.folder.expect(&into_other, 1, "Other is not a parent of lite topics");
+    assert_eq!(content(&site, "Other").len(), 1);
+}
