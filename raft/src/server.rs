@@ -254,6 +254,7 @@ impl GroupServer {
             details: MemberDetails {
                 disk_sizes: request_handler.group_disk_space.own_sizes(),
                 entry_limits: request_handler.group_disk_space.own_entry_limits(),
+                is_filled_by_neighbour: request_handler.group_disk_space.is_filled_by_neighbour(),
             },
         }
     }

@@ -6,6 +6,7 @@
 //! | `member_config`, `member` | the settings of one group's member; its start and its restarts |
 //! | `member_set` | the members that the node has now |
 //! | `placement`, `placement_file` | starts and stops members as the cluster's layout says; the node's copy of that layout |
+//! | `neighbours` | compares the logs that share a disk |
 //! | `archive_check` | tries the archive after the start |
 //! | `kv` | the KV configuration of the node's name server |
 //! | `logins`, `refused_users` | the users that may log in while a member's own table may be outdated |
@@ -24,6 +25,7 @@ mod logins;
 pub(crate) mod member;
 pub(crate) mod member_config;
 pub(crate) mod member_set;
+mod neighbours;
 pub(crate) mod occupied;
 mod placement;
 mod placement_file;

@@ -26,6 +26,7 @@ use crate::node::kv::GroupKv;
 use crate::node::member::{Member, MemberEnd, NodeResources, StartFailure, restart_after};
 use crate::node::member_config::{MemberConfig, SharedConfig, node_record, read_secret};
 use crate::node::member_set::MemberSet;
+use crate::node::neighbours;
 use crate::node::occupied;
 use crate::node::placement::Placement;
 use crate::node::placement_file::PlacementFile;
@@ -41,7 +42,7 @@ pub struct Node {
     namesrv: Option<Namesrv>,
     members: Arc<MemberSet>,
     admin: AdminServer,
-    /// Records lag and throughput, and follows the cluster's layout. Dropping the set ends the tasks.
+    /// Records lag and throughput, compares the logs, and follows the cluster's layout. Dropping the set ends the tasks.
     tasks: JoinSet<()>,
     /// Ends the task that starts and stops members.
     placement: AbortHandle,
@@ -88,6 +89,7 @@ impl Node {
         let (sender, member_ends) = mpsc::unbounded_channel();
         let file = PlacementFile::read(&*world.disk, &args.dir);
         let layout = watch::Sender::new(file.shared_layout());
+        let clock = world.clock.clone();
         let resources = Arc::new(NodeResources {
             args: args.clone(),
             endpoint: Endpoint::new(args.raft, members_world),
@@ -120,6 +122,7 @@ impl Node {
         let mut tasks = JoinSet::new();
         tasks.spawn(in_current_scope(operations.clone().record_history()));
         tasks.spawn(in_current_scope(operations.clone().follow_layout()));
+        tasks.spawn(in_current_scope(neighbours::compare_logs(members.clone(), clock)));
         let placement = tasks.spawn(in_current_scope(placement.run(members.clone())));
         let admin = bound.serve(&members, &resources, operations, released::routes);
         if let Some(exposure) = args.exposure() {

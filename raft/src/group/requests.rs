@@ -107,6 +107,11 @@ impl Group {
         self.inner.group_disk_space.allow_term_entries_on_full_disk(free_space);
     }
 
+    /// Sets whether another broker group fills this member's disk. The leader learns it with the member's next disk report.
+    pub fn set_disk_filled_by_neighbour(&self, is_filled: bool) {
+        self.inner.group_disk_space.set_filled_by_neighbour(is_filled);
+    }
+
     /// Returns the clock used for message timestamps. Times that are compared with message timestamps have to come from this
     /// clock.
     pub fn clock(&self) -> Arc<dyn Clock> {

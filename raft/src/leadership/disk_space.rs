@@ -48,6 +48,8 @@ pub struct DiskReport {
     pub used: u8,
     /// True if the member accepts new messages.
     pub has_space: bool,
+    /// True if another broker group fills the disk, and would take the space that this one frees.
+    pub is_filled_by_neighbour: bool,
     /// `None` if the member has not measured its disk, or runs a release that reports only `used`.
     pub sizes: Option<DiskSizes>,
 }
@@ -70,6 +72,8 @@ pub(crate) struct GroupDiskSpace {
     follower_space: Mutex<FollowerSpace>,
     /// True while expired messages cannot be deleted until this leader has appended term entries (see the module documentation).
     term_entries_free_space: AtomicBool,
+    /// See [`DiskReport::is_filled_by_neighbour`].
+    is_filled_by_neighbour: AtomicBool,
     /// The size of the admitted changes whose outcome is awaited.
     admitted_bytes: AtomicU64,
     /// The leader's commit index when this member last had no space for its entries.
@@ -109,6 +113,7 @@ struct FollowerDiskReport {
     /// In percent, as in [`DiskReport::used`].
     used: u8,
     sizes: Option<DiskSizes>,
+    is_filled_by_neighbour: bool,
     entry_limits: Option<EntryLimits>,
 }
 
@@ -158,6 +163,7 @@ impl FollowerSpace {
             node: node_of(*id),
             used: report.used,
             has_space: report.has_space(),
+            is_filled_by_neighbour: report.is_filled_by_neighbour,
             sizes: report.sizes,
         })
     }
@@ -237,6 +243,7 @@ impl GroupDiskSpace {
             clock,
             follower_space: Mutex::default(),
             term_entries_free_space: AtomicBool::new(false),
+            is_filled_by_neighbour: AtomicBool::new(false),
             admitted_bytes: AtomicU64::new(0),
             refused_commit: AtomicU64::new(0),
         }
@@ -364,6 +371,7 @@ impl GroupDiskSpace {
                 level: SpaceLevel::Messages,
                 used: 0,
                 sizes: None,
+                is_filled_by_neighbour: false,
                 entry_limits: None,
             })
         };
@@ -382,12 +390,21 @@ impl GroupDiskSpace {
         })
     }
 
+    pub(crate) fn is_filled_by_neighbour(&self) -> bool {
+        self.is_filled_by_neighbour.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_filled_by_neighbour(&self, is_filled: bool) {
+        self.is_filled_by_neighbour.store(is_filled, Ordering::Relaxed);
+    }
+
     /// Returns the current disk usage of the voters, that of this member first.
     pub(crate) fn disks(&self) -> Vec<DiskReport> {
         let own = DiskReport {
             node: node_of(self.own),
             used: self.store.disk_used_percent(),
             has_space: self.check_own_disk().is_ok(),
+            is_filled_by_neighbour: self.is_filled_by_neighbour(),
             sizes: self.own_sizes(),
         };
         let follower_space = self.follower_space.lock();
@@ -403,6 +420,7 @@ impl GroupDiskSpace {
             level: reply.disk_space,
             used: reply.disk_used,
             sizes: reply.details.disk_sizes,
+            is_filled_by_neighbour: reply.details.is_filled_by_neighbour,
             entry_limits: reply.details.entry_limits,
         };
         let Some(before) = self.follower_space.lock().reports.insert(member, report) else { return };
@@ -527,6 +545,7 @@ mod tests {
                     level,
                     used: 0,
                     sizes: None,
+                    is_filled_by_neighbour: false,
                     entry_limits: None,
                 },
             )
@@ -622,11 +641,15 @@ mod tests {
             level: SpaceLevel::Messages,
             used: 95,
             sizes: None,
+            is_filled_by_neighbour: false,
             entry_limits: None,
         };
         follower_space.reports.insert(4, learner);
         follower_space.reports.values_mut().for_each(|report| report.used = 95);
         let disks: Vec<_> = follower_space.disks(1, NOW).collect();
-        assert_eq!(disks, [DiskReport { node: 2, used: 95, has_space: true, sizes: None }]);
+        assert_eq!(
+            disks,
+            [DiskReport { node: 2, used: 95, has_space: true, is_filled_by_neighbour: false, sizes: None }]
+        );
     }
 }

@@ -23,6 +23,7 @@
 //! | `carrier` | copies them to the end of the log |
 //! | `needed_messages` | the backlogs that claim segments, and the messages that expire unconsumed |
 //! | `full_disks` | disks that are full for so long that unexpired messages are deleted |
+//! | `neighbours` | disks that another broker group fills, because it may not delete |
 
 mod archived;
 mod carrier;
@@ -30,6 +31,7 @@ mod census;
 mod checks;
 mod full_disks;
 mod needed_messages;
+mod neighbours;
 mod pace;
 mod pending;
 mod preview;
@@ -74,6 +76,7 @@ use scan::{ExpiryDecision, ExpiryStep};
 use survey::Survey;
 
 pub use needed_messages::{RetentionHold, UnconsumedLoss};
+pub use neighbours::{DiskSample, Neighbours};
 pub use preview::ExpiryPreview;
 
 pub use crate::retain::claims::{CHILDREN_HOLD, PAUSED_HOLD, UNARCHIVED_HOLD};
@@ -181,6 +184,12 @@ impl Retention {
                 messages: *messages,
             })
             .collect()
+    }
+
+    /// Returns this member's part in a round of [`Neighbours`]; `None` if it has not measured its disk yet.
+    pub fn disk_sample(&self) -> Option<DiskSample> {
+        let pending_bytes = self.status.lock().census.total();
+        DiskSample::take(&self.replica, &self.dynamic_config.current().retention, pending_bytes)
     }
 
     /// Starts a scan now, even outside the hours set by `deleteWhen`.

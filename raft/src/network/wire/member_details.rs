@@ -15,6 +15,7 @@ use crate::tables::table::FeatureLevel;
 const ITEM_BYTES_MIN: usize = 5;
 const DISK_SIZES_TAG: u8 = 1;
 const ENTRY_LIMITS_TAG: u8 = 2;
+const FILLED_BY_NEIGHBOUR_TAG: u8 = 3;
 
 /// The size of the largest entry that a member with a full disk can still store, for each kind of entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub(crate) struct MemberDetails {
     pub(crate) disk_sizes: Option<DiskSizes>,
     /// A member reports these limits only while its disk is full.
     pub(crate) entry_limits: Option<EntryLimits>,
+    /// The item has no content, and is left out if this is false.
+    pub(crate) is_filled_by_neighbour: bool,
 }
 
 impl MemberDetails {
@@ -68,6 +71,7 @@ impl MemberDetails {
         let mut items = Vec::new();
         items.extend(self.disk_sizes.map(|sizes| (DISK_SIZES_TAG, encode_disk_sizes(sizes))));
         items.extend(self.entry_limits.map(|limits| (ENTRY_LIMITS_TAG, encode_entry_limits(limits))));
+        items.extend(self.is_filled_by_neighbour.then(|| (FILLED_BY_NEIGHBOUR_TAG, BytesMut::new())));
         items
     }
 
@@ -75,6 +79,7 @@ impl MemberDetails {
         match tag {
             DISK_SIZES_TAG => self.disk_sizes = Some(read_disk_sizes(content)?),
             ENTRY_LIMITS_TAG => self.entry_limits = Some(read_entry_limits(content)?),
+            FILLED_BY_NEIGHBOUR_TAG => self.is_filled_by_neighbour = true,
             _ => {}
         }
         Ok(())

@@ -134,6 +134,7 @@ fn leases_of_several_groups_read_back() {
         details: MemberDetails {
             disk_sizes: Some(DISK_SIZES),
             entry_limits: Some(EntryLimits { consumption_bytes: 2, delivery_bytes: 1, freeing_bytes: 3 }),
+            is_filled_by_neighbour: true,
         },
     };
     let replies = vec![granted, LeaseReply::default()];

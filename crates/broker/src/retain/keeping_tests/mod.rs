@@ -286,3 +286,29 @@ fn unlimited_topic_keeps_only_the_objects_with_its_messages() {
     let ledger = play(true, &steps);
     assert_eq!((ledger.readable_count(PLAIN), ledger.object_count), (1, 1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_knows_whether_a_full_disk_would_make_it_delete() {
+    let pausing = [("expiryPaused", "true", "false"), ("cleanFileForciblyEnable", "false", "true")];
+    let subject = Box::pin(Subject::start(false)).await;
+    for (name, keeping, deleting) in pausing {
+        subject.change(&set(name, keeping)).await;
+        assert!(!subject.may_delete_early(), "{name}");
+        subject.change(&set(name, deleting)).await;
+        assert!(subject.may_delete_early(), "{name}");
+    }
+    subject.stop().await;
+
+    let mut archiving = Box::pin(Subject::start(true)).await;
+    for _ in 0..20 {
+        archiving.send(PLAIN).await;
+    }
+    assert!(!archiving.may_delete_early());
+    for (deletes_unarchived, may_delete) in [("true", true), ("false", false)] {
+        archiving.change(&set("deleteUnarchivedEnable", deletes_unarchived)).await;
+        assert_eq!(archiving.may_delete_early(), may_delete);
+    }
+    Box::pin(archiving.settle()).await;
+    assert!(archiving.may_delete_early());
+    archiving.stop().await;
+}

@@ -153,6 +153,10 @@ impl Subject {
         self.broker.empty_topic(name).await.unwrap();
     }
 
+    pub(super) fn may_delete_early(&self) -> bool {
+        self.broker.retention().disk_sample().unwrap().may_delete
+    }
+
     pub(super) fn has_archive(&self) -> bool {
         self.bucket.is_some()
     }

@@ -11,6 +11,7 @@
 //! less than the reserve, or if other files take that space. So deletion ends as soon as other files have taken all that it has
 //! freed. Files that grow more slowly get space only once: after that, the log is measured against the capacity that it had then,
 //! until the other files have stopped growing. But while a disk refuses messages and the freed space stays free, deletion goes on.
+//! A [neighbour](super::neighbours) that may not delete gets no space at all.
 //!
 //! A small disk refuses messages before the log reaches the limit. It counts as over the limit too, unless other files have
 //! taken more than a growing log could.
@@ -55,7 +56,7 @@ impl FullDisk {
     }
 }
 
-fn has_room(disk: &DiskReport, limit: u8) -> bool {
+pub(super) fn has_room(disk: &DiskReport, limit: u8) -> bool {
     disk.has_space && disk.used < limit
 }
 
@@ -149,7 +150,7 @@ impl VoterDisks {
 
     /// Returns true if deleting messages until a disk is below the limit would let it take new messages.
     fn is_curable(&self, disk: &DiskReport, limit: u8, yielded: Option<&YieldedSpace>) -> bool {
-        let Some(sizes) = self.sizes_of(disk) else { return false };
+        let Some(sizes) = self.sizes_of(disk).filter(|_| !disk.is_filled_by_neighbour) else { return false };
         let free_at_limit = sizes.capacity_bytes.saturating_sub(percent_of(sizes.capacity_bytes, limit));
         let free_at_best = free_at_limit.saturating_add(self.segment_bytes).min(sizes.capacity_bytes);
         let may_yield_again = |yielded: &YieldedSpace| {

@@ -19,6 +19,8 @@ struct Model {
     silent: usize,
     /// True if the followers report only percentages.
     has_old_followers: bool,
+    /// The voters whose other files are the log of a broker group that may not delete.
+    filled_by_neighbour: Vec<usize>,
     /// A disk refuses messages while less space than this is free.
     needed: u64,
     /// The size of the file that the store keeps for reuse after a deletion, or `None` if it keeps no such file.
@@ -36,6 +38,7 @@ impl Model {
             others: others.to_vec(),
             silent: 0,
             has_old_followers: false,
+            filled_by_neighbour: Vec::new(),
             needed: RESERVE,
             spare: None,
             time: ScanTime { term: 1, monotonic: Duration::ZERO },
@@ -57,6 +60,7 @@ impl Model {
                 node: node as u64,
                 used: (self.log * 100 / capacity_bytes) as u8,
                 has_space: self.free(node) >= self.needed,
+                is_filled_by_neighbour: self.filled_by_neighbour.contains(&node),
                 sizes: (node == 0 || !self.has_old_followers).then_some(sizes),
             }
         };
@@ -152,6 +156,14 @@ fn log_does_not_feed_other_files_that_keep_growing() {
         (0..3).for_each(|node| model.others[node] += model.free(node).min(1));
     });
     assert_eq!(log, 4900);
+}
+
+#[test]
+fn log_gives_no_space_to_a_neighbour_that_may_not_delete() {
+    for (filled_by_neighbour, expected) in [(vec![0, 1, 2], 5000), (vec![1, 2], 5000), (vec![2], 4600)] {
+        let mut model = Model { filled_by_neighbour, ..Model::new(5000, &[4500; 3]) };
+        assert_eq!(model.log_after(2000, |_| ()), expected);
+    }
 }
 
 #[test]
