@@ -152,6 +152,11 @@ pub(super) fn is_frozen(error: &object_store::Error) -> bool {
     Answer::of(error).is_some_and(|answer| answer.code == FROZEN_CODE)
 }
 
+/// Returns true if the store limits the rate of requests, or reports a failure that usually passes.
+pub(super) fn is_busy(error: &object_store::Error) -> bool {
+    Answer::of(error).is_some_and(|answer| matches!(answer.status, Some(429 | 500 | 502..=504)))
+}
+
 pub(super) fn has_ignored_range(error: &object_store::Error) -> bool {
     root_cause(error).to_string().contains("non-partial response")
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::iter::once;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use raftmq_admin::is_plain_name;
 use raftmq_api::text::quoted;
+use tokio::time::{Instant, sleep};
 
 use super::bucket_settings::{BodyHash, open_bucket};
 use super::errors;
@@ -22,8 +24,30 @@ use super::open_directory::OpenDirectory;
 use super::place::Place;
 use crate::node::private_data::restrict;
 
-/// A failed request to a bucket is repeated this often, with pauses that grow from 0.1 s to at most 15 s.
+/// The library repeats a failed request this often. Its pauses are random, and often add up to only a few seconds.
 const RETRIES_MAX: usize = 10;
+/// A request is repeated for at least this long while the store is busy. A wrong address still fails quickly.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(30);
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Repeats a request until the store is no longer busy, or [`BUSY_TIME_MAX`] has passed since its first refusal.
+async fn patiently<T, F>(request: impl Fn() -> F) -> object_store::Result<T>
+where
+    F: Future<Output = object_store::Result<T>>,
+{
+    let mut busy_since = None;
+    loop {
+        match request().await {
+            Err(error) if errors::is_busy(&error) => {
+                if busy_since.get_or_insert_with(Instant::now).elapsed() >= BUSY_TIME_MAX {
+                    return Err(error);
+                }
+            }
+            result => return result,
+        }
+        sleep(BUSY_PAUSE).await;
+    }
+}
 
 /// A folder of files that are written and read whole.
 #[derive(Clone)]
@@ -84,21 +108,22 @@ impl Location {
 
     /// Returns the names of the folders in this one.
     pub(crate) async fn folders(&self) -> anyhow::Result<Vec<String>> {
-        let listed = self.files.store().list_with_delimiter(Some(&self.prefix)).await;
+        let listed = patiently(|| self.files.store().list_with_delimiter(Some(&self.prefix))).await;
         let folders = listed.map_err(|error| self.error("list", &self.name, error))?.common_prefixes;
         Ok(folders.iter().filter_map(|path| Some(path.filename()?.to_owned())).collect())
     }
 
     /// Returns the length of each file in this folder, by name.
     pub(crate) async fn files(&self) -> anyhow::Result<BTreeMap<String, u64>> {
-        let listed = self.files.store().list_with_delimiter(Some(&self.prefix)).await;
+        let listed = patiently(|| self.files.store().list_with_delimiter(Some(&self.prefix))).await;
         let files = listed.map_err(|error| self.error("list", &self.name, error))?.objects;
         Ok(files.iter().filter_map(|file| Some((file.location.filename()?.to_owned(), file.size))).collect())
     }
 
     /// Returns the content of a file, or `None` if it does not exist.
     pub(crate) async fn read(&self, file: &str) -> anyhow::Result<Option<Bytes>> {
-        match async { self.files.store().get(&self.path_of(file)).await?.bytes().await }.await {
+        let path = &self.path_of(file);
+        match patiently(|| async move { self.files.store().get(path).await?.bytes().await }).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             read => read.map(Some).map_err(|error| self.error("read", &self.name_of(file), error)),
         }
@@ -109,7 +134,8 @@ impl Location {
         if self.root.is_some() {
             return Ok(false);
         }
-        match self.files.read_range(&self.path_of(file), 0..1).await {
+        let path = self.path_of(file);
+        match patiently(|| self.files.read_range(&path, 0..1)).await {
             Err(error) if errors::is_frozen(&error) => Ok(true),
             read => read.map(|_| false).map_err(|error| self.error("read", &self.name_of(file), error)),
         }
@@ -122,12 +148,14 @@ impl Location {
             let writing = tokio::task::spawn_blocking(move || root.write(path.as_ref(), once(Ok(content))));
             return writing.await?.with_context(|| format!("write {}", self.name_of(file)));
         }
-        self.files.put(&path, content).await.map_err(|error| self.error("write", &self.name_of(file), error))
+        let written = patiently(|| self.files.put(&path, content.clone())).await;
+        written.map_err(|error| self.error("write", &self.name_of(file), error))
     }
 
     /// Removes a file, if it exists.
     pub(crate) async fn remove(&self, file: &str) -> anyhow::Result<()> {
-        match self.files.store().delete(&self.path_of(file)).await {
+        let path = self.path_of(file);
+        match patiently(|| self.files.store().delete(&path)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             removed => removed.map_err(|error| self.error("remove", &self.name_of(file), error)),
         }
@@ -154,9 +182,24 @@ impl Location {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::fs;
 
     use super::*;
+
+    #[tokio::test]
+    async fn request_is_repeated_only_while_the_store_is_busy() {
+        for (status, expected_tries) in [(503, 2), (403, 1)] {
+            let tries = Cell::new(0);
+            let result = patiently(|| {
+                let text = format!("Server returned non-2xx status code: {status} -: <Code>Any</Code>");
+                let refusal = object_store::Error::Generic { store: "S3", source: text.into() };
+                std::future::ready(if tries.replace(tries.get() + 1) == 0 { Err(refusal) } else { Ok(()) })
+            })
+            .await;
+            assert_eq!((tries.get(), result.is_ok()), (expected_tries, status == 503));
+        }
+    }
 
     #[tokio::test]
     async fn backup_writes_nothing_once_its_directory_is_unmounted() {
