@@ -51,7 +51,7 @@ pub(super) struct Line {
 pub(super) type Receiver = mpsc::Receiver<(String, anyhow::Result<Line>)>;
 
 /// Reads on a thread of its own, which may stay blocked on a pipe when the process ends.
-pub(super) fn read(path: PathBuf, format: Format) -> Receiver {
+pub(super) fn read(path: PathBuf, format: Option<Format>) -> Receiver {
     let (sender, receiver) = mpsc::channel(LINES_AHEAD_MAX);
     std::thread::spawn(move || {
         let name =
@@ -72,10 +72,11 @@ pub(super) fn read(path: PathBuf, format: Format) -> Receiver {
     receiver
 }
 
-/// Calls `visit` with each line that is not empty and its number, until it returns false.
+/// Calls `visit` with each line that is not empty and its number, until it returns false. Without a format the lines are text,
+/// unless they look like the pieces of one JSON document.
 fn for_each_line(
     mut input: impl BufRead,
-    format: Format,
+    format: Option<Format>,
     mut visit: impl FnMut(u64, anyhow::Result<Line>) -> bool,
 ) -> anyhow::Result<()> {
     let mut input: Box<dyn BufRead> = match input.fill_buf()? {
@@ -102,6 +103,7 @@ fn for_each_line(
     input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut start)?;
     let ending = if start.ends_with(b"\n") { b'\n' } else { b'\r' };
     let mut input = Cursor::new(start).chain(input);
+    let mut is_first = true;
     for number in 1.. {
         let mut bytes = Vec::new();
         if input.by_ref().take(LINE_BYTES_MAX).read_until(ending, &mut bytes)? == 0 {
@@ -112,14 +114,31 @@ fn for_each_line(
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let parsed = match (line.strip_suffix(b"\r").unwrap_or(line), format) {
             (line, _) if line.trim_ascii().is_empty() => continue,
-            (line, Format::Text) => Ok(Line { body: line.to_vec(), ..Line::default() }),
-            (line, Format::Json) => parse_json(line),
+            (line, None) if is_first && is_unfinished_json(line) => bail!(
+                "nothing is sent, because --file would cut this JSON document into one message for each line. \
+                 To send it as one message, run `raftmq message send TOPIC - < FILE`. To send the lines, add \
+                 --format text"
+            ),
+            (line, None | Some(Format::Text)) => Ok(Line { body: line.to_vec(), ..Line::default() }),
+            (line, Some(Format::Json)) => parse_json(line),
         };
+        is_first = false;
         if !visit(number, parsed) {
             break;
         }
     }
     Ok(())
+}
+
+/// Returns true if a line opens a JSON object or array, and ends before it does.
+fn is_unfinished_json(line: &[u8]) -> bool {
+    matches!(line.trim_ascii_start(), [b'{' | b'[', ..])
+        && serde_json::from_slice::<&RawValue>(line).is_err_and(|error| error.is_eof())
+}
+
+/// A null stands for a value that is absent.
+fn is_present(value: &RawValue) -> bool {
+    value.get() != "null"
 }
 
 /// Returns the content of a string, and any other value as it is written.
@@ -137,7 +156,7 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
     let has_been_in_light_queues = fields.contains_key("light_queues");
     let mut line = Line::default();
     let mut is_base64 = false;
-    for (name, value) in fields.into_iter().filter(|(_, value)| value.get() != "null") {
+    for (name, value) in fields.into_iter().filter(|(_, value)| is_present(value)) {
         match name.as_str() {
             "body" => line.body = text_of(value).into_bytes(),
             "tag" => line.tag = Some(text_of(value)),
@@ -149,13 +168,15 @@ fn parse_json(json: &[u8]) -> anyhow::Result<Line> {
             }
             "keys" | "key" => {
                 let keys = serde_json::from_str::<Vec<&RawValue>>(value.get()).unwrap_or(vec![value]);
-                line.keys = Some(keys.into_iter().map(text_of).collect::<Vec<_>>().join(" "));
+                line.keys = Some(
+                    keys.into_iter().filter(|key| is_present(key)).map(text_of).collect::<Vec<_>>().join(" "),
+                );
             }
             "properties" => {
                 let properties: BTreeMap<String, &RawValue> =
                     serde_json::from_str(value.get()).context("`properties` has to be a JSON object")?;
-                line.properties =
-                    properties.into_iter().map(|(name, value)| (name, text_of(value))).collect();
+                let present = properties.into_iter().filter(|(_, value)| is_present(value));
+                line.properties = present.map(|(name, value)| (name, text_of(value))).collect();
             }
             "is_base64" => {
                 is_base64 =
@@ -188,14 +209,41 @@ mod tests {
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for file in [text.as_bytes(), &utf16, "grün\r\r  \r b \rc".as_bytes()] {
             let mut read = Vec::new();
-            for_each_line(file, Format::Text, |number, line| {
+            for_each_line(file, None, |number, line| {
                 read.push(format!("{number}:{}", String::from_utf8(line.unwrap().body).unwrap()));
                 true
             })
             .unwrap();
             assert_eq!(read, ["1:grün", "4: b ", "5:c"]);
         }
-        assert!(for_each_line(&b"a\0b\0\n\0"[..], Format::Text, |_, _| panic!("nothing is sent")).is_err());
+        assert!(for_each_line(&b"a\0b\0\n\0"[..], None, |_, _| panic!("nothing is sent")).is_err());
+    }
+
+    #[test]
+    fn json_document_is_cut_into_lines_only_on_request() {
+        let count_lines = |text: &str, format| {
+            let mut count = 0;
+            let read = for_each_line(text.as_bytes(), format, |_, _| {
+                count += 1;
+                true
+            });
+            (count, read.is_ok())
+        };
+        for document in ["{\n  \"order\": 1\n}\n", "\r\n [{\"order\": 1},\r\n{\"order\": 2}\r\n]"] {
+            assert_eq!(count_lines(document, None), (0, false));
+            assert_eq!(count_lines(document, Some(Format::Text)), (3, true));
+        }
+        for lines in ["{\"order\": 1}\n{\"order\": 2}", "[INFO] started\n{", "\"quoted\n["] {
+            assert_eq!(count_lines(lines, None), (2, true), "{lines}");
+        }
+    }
+
+    #[test]
+    fn null_is_no_property_and_no_key() {
+        let line =
+            parse_json(br#"{"keys": ["a", null], "properties": {"coupon": null, "note": "null"}}"#).unwrap();
+        assert_eq!(line.keys.as_deref(), Some("a"));
+        assert_eq!(line.properties, [("note".to_owned(), "null".to_owned())].into());
     }
 
     #[test]

@@ -49,9 +49,9 @@ pub(crate) struct SendArgs {
     #[arg(long, conflicts_with = "body")]
     file: Option<PathBuf>,
     /// The format of each line. With text, the line is the body. With json, the line is an object with the field body, and optionally
-    /// tag, keys, properties, delay, priority, lite_topic and is_base64
-    #[arg(long, value_enum, default_value = "text", conflicts_with = "body")]
-    format: Format,
+    /// tag, keys, properties, delay, priority, lite_topic and is_base64. Default: text
+    #[arg(long, value_enum, conflicts_with = "body")]
+    format: Option<Format>,
     /// A tag for consumers to filter by
     #[arg(long)]
     tag: Option<String>,
