@@ -13,6 +13,7 @@
 //! | `pages` | pages and forms without a browser |
 
 mod commands;
+mod given_up;
 mod http_api;
 mod interventions;
 mod keys;
