@@ -2,13 +2,14 @@
 //! has one file of this kind for each feature level that was released since 0.3.0, which has level 8.
 //!
 //! `contents` says what the files hold. All their delays and leases are over, and their retention time is more than a century,
-//! so the date does not matter.
+//! so the date does not matter. `cluster` has a further file, with the data that 0.4.0 has added.
 
+mod cluster;
 mod contents;
 mod endpoint;
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use flate2::read::GzDecoder;
@@ -33,10 +34,10 @@ fn golden_path(feature_level: u64) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/level-{feature_level}.tar.gz"))
 }
 
-/// Returns a folder with the directories `n1`, `n2`, `n3`, `archive` and `backup` of a golden file.
-fn unpack(feature_level: u64) -> Folder {
+/// Returns a folder with the directories of a golden file, such as `n1` and `backup`.
+fn unpack(path: &Path) -> Folder {
     let folder = Folder::new();
-    let file = File::open(golden_path(feature_level)).unwrap();
+    let file = File::open(path).unwrap();
     tar::Archive::new(GzDecoder::new(file)).unpack(folder.path("")).unwrap();
     folder
 }
@@ -57,7 +58,7 @@ fn group_options(folder: &Folder) -> GroupOptions {
 }
 
 fn check_directories(feature_level: u64) {
-    let folder = unpack(feature_level);
+    let folder = unpack(&golden_path(feature_level));
     let options = GroupOptions { archive: Some(golden_path(feature_level)), ..group_options(&folder) };
     let mut group = Group::start(&options).unwrap();
     for (stage, node) in [(Stage::BeforeFinish, KILLED_NODE), (Stage::AfterFinish, STOPPED_NODE)] {
@@ -69,7 +70,7 @@ fn check_directories(feature_level: u64) {
 }
 
 fn check_backup(feature_level: u64) {
-    let folder = unpack(feature_level);
+    let folder = unpack(&golden_path(feature_level));
     let ports = PortBlock::reserve().unwrap();
     let raft = ports.addr(PortKind::Raft);
     // Any other restore would connect to the ports of the old nodes, which another test may be using now.
@@ -106,12 +107,16 @@ fn check_stage(endpoint: &Endpoint<'_>, stage: Stage, released_level: u64) {
     contents::check(endpoint, stage);
 }
 
-#[test]
-fn files_of_0_3_0_have_archived_and_carried_messages() {
-    let folder = unpack(8);
+fn check_placement(feature_level: u64) {
+    let folder = unpack(&golden_path(feature_level));
     for log in ["--dir n1", "--dir n2", "--dir n3", "--backup backup"] {
         contents::check_placement(&folder, log);
     }
+}
+
+#[test]
+fn files_of_0_3_0_have_archived_and_carried_messages() {
+    check_placement(8);
 }
 
 #[test]
@@ -122,6 +127,21 @@ fn directories_of_0_3_0_have_everything_before_and_after_finishing() {
 #[test]
 fn backup_of_0_3_0_has_everything_before_and_after_finishing() {
     check_backup(8);
+}
+
+#[test]
+fn files_of_0_4_0_have_archived_and_carried_messages() {
+    check_placement(9);
+}
+
+#[test]
+fn directories_of_0_4_0_have_everything_before_and_after_finishing() {
+    check_directories(9);
+}
+
+#[test]
+fn backup_of_0_4_0_has_everything_before_and_after_finishing() {
+    check_backup(9);
 }
 
 #[test]

@@ -28,7 +28,7 @@ const ARCHIVED_ORDERS_MIN: usize = 70;
 /// Timers and leases last this long, so they are still pending when the nodes end. The delay level 6 has the same time.
 const PENDING_MS: u64 = 120_000;
 /// The leases that a check takes outlast the test.
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const HOUR_MS: u64 = 3_600_000;
 const JOBS: [&str; 3] = ["job-0", "job-1", "job-2"];
 /// The consumer groups `leased` have not acknowledged these jobs.
 const STILL_LEASED: [&str; 2] = [JOBS[0], JOBS[2]];
@@ -201,8 +201,8 @@ pub(super) fn check(endpoint: &Endpoint<'_>, stage: Stage) {
     check_archived_messages(endpoint, stage);
     check_children(endpoint, stage);
     check_pending_messages(endpoint, stage);
-    check_popped(endpoint, &stage.name("leased"), &STILL_LEASED);
-    check_popped(endpoint, &stage.name("retrying"), &JOBS);
+    check_popped(endpoint, &stage.name("leased"), "Jobs", &STILL_LEASED);
+    check_popped(endpoint, &stage.name("retrying"), "Jobs", &JOBS);
     check_tables(endpoint);
 }
 
@@ -247,12 +247,8 @@ fn check_pending_messages(endpoint: &Endpoint<'_>, stage: Stage) {
     wait_until("the committed message", || endpoint.read("Payments") == halves[..=stage.number()]);
 }
 
-fn check_popped(endpoint: &Endpoint<'_>, group: &str, expected: &[&str]) {
-    assert_eq!(
-        collect(expected.len(), || bodies(&endpoint.pop(group, "Jobs", HOUR_MS))),
-        expected,
-        "{group}"
-    );
+pub(super) fn check_popped(endpoint: &Endpoint<'_>, group: &str, topic: &str, expected: &[&str]) {
+    assert_eq!(collect(expected.len(), || bodies(&endpoint.pop(group, topic, HOUR_MS))), expected, "{group}");
 }
 
 fn check_tables(endpoint: &Endpoint<'_>) {
