@@ -95,6 +95,8 @@ fn member_of_the_last_release_stops_when_it_meets_a_recovered_group() {
     group.wait_ready(TIMEOUT).unwrap();
     group.finish_upgrade(1).unwrap();
     let exit = group.run_until_exit(2, &[], TIMEOUT).unwrap();
-    assert!(exit.output.contains("has gone on as a new group"), "{exit:?}");
+    // The second wording is that of 0.3.0.
+    let reasons = ["has continued as a new broker group", "has gone on as a new group"];
+    assert!(reasons.iter().any(|reason| exit.output.contains(reason)), "{exit:?}");
     assert_eq!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);
 }

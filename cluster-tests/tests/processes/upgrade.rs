@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_cluster_tests::commit_logs::{self, CommitLogFiles};
 use raftmq_cluster_tests::corruption::FlippedByte;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, Leases, NODE_IDS, raftmq_binary};
@@ -78,6 +79,7 @@ fn rollback_works_until_the_upgrade_is_finished() {
     let (mut group, upgraded) = (start_released_group(released.clone()), raftmq_binary().unwrap());
     group.wait_feature_level(TIMEOUT).unwrap();
     let released_level = group.wait_ready(TIMEOUT).unwrap().feature_level;
+    let has_new_level = u64::from(FEATURE_LEVEL) > released_level;
     let workload = Workload::start(workload_options(&group)).unwrap();
     for (binary, is_rollback) in [(&upgraded, false), (&released, true), (&upgraded, false)] {
         for id in NODE_IDS {
@@ -87,8 +89,10 @@ fn rollback_works_until_the_upgrade_is_finished() {
                 group.set_binary(id, binary).unwrap();
                 group.start_node(id).unwrap();
                 group.wait_all_caught_up(TIMEOUT).unwrap();
-                let refusal = group.finish_upgrade(3).unwrap_err().to_string();
-                assert!(refusal.contains("upgrade and start node 1"), "{refusal}");
+                if has_new_level {
+                    let refusal = group.finish_upgrade(3).unwrap_err().to_string();
+                    assert!(refusal.contains("upgrade and start node 1"), "{refusal}");
+                }
             } else {
                 group.restart_with(id, binary, TIMEOUT).unwrap();
             }
@@ -97,14 +101,21 @@ fn rollback_works_until_the_upgrade_is_finished() {
         assert_eq!(group.wait_ready(TIMEOUT).unwrap().feature_level, released_level);
     }
     group.finish_upgrade(1).unwrap();
-    assert!(group.wait_ready(TIMEOUT).unwrap().feature_level > released_level);
-    let has_new_level = |group: &Group| group.status(3).filter(|own| own.feature_level > released_level);
-    group.wait_for(TIMEOUT, "node 3 to use the new level", has_new_level).unwrap();
+    assert_eq!(group.wait_ready(TIMEOUT).unwrap().feature_level, u64::from(FEATURE_LEVEL));
+    let has_finished =
+        |group: &Group| group.status(3).filter(|own| own.feature_level == u64::from(FEATURE_LEVEL));
+    group.wait_for(TIMEOUT, "node 3 to use the level of this build", has_finished).unwrap();
     group.stop_node(3, TIMEOUT).unwrap();
     group.set_binary(3, &released).unwrap();
-    let exit = group.run_until_exit(3, &[], TIMEOUT).unwrap();
-    assert!(exit.code != Some(0) && exit.output.contains("reads changes up to feature level"), "{exit:?}");
-    group.set_binary(3, &upgraded).unwrap();
+    if has_new_level {
+        let exit = group.run_until_exit(3, &[], TIMEOUT).unwrap();
+        assert!(
+            exit.code != Some(0) && exit.output.contains("reads changes up to feature level"),
+            "{exit:?}"
+        );
+        group.set_binary(3, &upgraded).unwrap();
+    }
+    // Without a new level, the release has to read everything even after the upgrade is finished.
     group.start_node(3).unwrap();
     check_no_messages_lost(group, workload);
 }
