@@ -162,7 +162,10 @@ impl Call {
     /// Returns true for a query that a follower cannot answer. For example, only the leader knows what it would delete.
     pub(crate) fn needs_leader(&self) -> bool {
         match self {
-            Self::Operation(request) => matches!(**request, Request::PreviewSetting(_)),
+            Self::Operation(request) => matches!(
+                **request,
+                Request::PreviewSetting(_) | Request::SkipMessage(_) | Request::RedeliverMessage(_)
+            ),
             Self::Layout { needs_leader, .. }
             | Self::UserChanges { needs_leader, .. }
             | Self::Testimony { needs_leader, .. } => *needs_leader,
