@@ -294,6 +294,25 @@ fn go_client_keeps_its_connection_when_broker_is_killed() {
 }
 
 #[test]
+fn restarted_broker_does_not_refuse_send_back_of_go_client() {
+    const SEND_BACK_CODE: i32 = 36;
+    let node = SupervisedNode::start_supervised("1");
+    let stream = node.connect_first_client();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut client = GoClient { stream, input: BytesMut::new() };
+    let of_missing_message = json!({"group": "G", "offset": "1", "delayLevel": "0"});
+    client.send_request(1, SEND_BACK_CODE, &of_missing_message);
+    client.send_request(2, RUNTIME_INFO_CODE, &json!({}));
+    let next_opaque =
+        |client: &mut GoClient| receive_reply(&mut client.stream, &mut client.input).unwrap().opaque;
+    assert_eq!(next_opaque(&mut client), 2);
+
+    // The next process refuses the recorded requests in their order.
+    kill_process(node.broker_pid(), Signal::KILL).unwrap();
+    assert_eq!(next_opaque(&mut client), 2);
+}
+
+#[test]
 fn hanging_broker_is_replaced() {
     let node = SupervisedNode::start_supervised("1");
     assert_served(&mut node.connect_first_client());

@@ -186,8 +186,15 @@ pub(crate) const OFFSET_QUERY_LEADER_WAIT_MAX: Duration = Duration::from_secs(5)
 pub(crate) const OWN_REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Pause before retrying a request that was forwarded to a member that is not, or not yet, the leader.
 pub(crate) const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(10);
-/// Pause before another attempt at a held send-back that the leader has refused, for example because its disk is full.
-pub(crate) const HELD_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Pause before the second attempt at a held send-back that the leader has refused, for example because its disk is full. It
+/// doubles with each attempt, up to [`HELD_RETRY_DELAY_MAX`].
+pub(crate) const HELD_RETRY_DELAY_MIN: Duration = Duration::from_millis(125);
+pub(crate) const HELD_RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
+/// Limits the send-backs that a process keeps for clients that go on without them. Each needs a few KiB, as these clients open a
+/// new connection after each timeout.
+pub(crate) const KEPT_SEND_BACKS_MAX: usize = 4096;
+/// A kept send-back is given up after this time.
+pub(crate) const KEPT_SEND_BACK_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 /// After a leader change, the former leader gets this long to answer the requests that were already forwarded to it. After a
 /// planned leadership transfer, it needs only milliseconds.
 pub(crate) const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(500);

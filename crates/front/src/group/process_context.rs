@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::group::user_lookup::UserLookup;
 use crate::limits::{
-    CONCURRENT_LOOKUPS_MAX, CONCURRENT_REPORTS_MAX, CONSUMER_STATUS_REQUESTS_MAX, Limits,
-    MUX_OUTPUT_BYTES_MAX, NAME_SERVER_TIMEOUT, PEER_REQUESTS_MAX, with_reserves,
+    CONCURRENT_LOOKUPS_MAX, CONCURRENT_REPORTS_MAX, CONSUMER_STATUS_REQUESTS_MAX, KEPT_SEND_BACKS_MAX,
+    Limits, MUX_OUTPUT_BYTES_MAX, NAME_SERVER_TIMEOUT, PEER_REQUESTS_MAX, with_reserves,
 };
 use crate::network::channel::Channel;
 use crate::network::gauge::Gauge;
@@ -55,6 +55,8 @@ pub struct ProcessContext {
     pub(crate) lookups: Arc<Semaphore>,
     /// The total size of the sends and forwarded requests that have not been answered yet.
     pub(crate) bytes_in_flight: Gauge,
+    /// Has a permit for each send-back that may be kept beyond its client's timeout.
+    pub(crate) kept_send_backs: Arc<Semaphore>,
     pub(crate) shares: Arc<Shares>,
     /// Log of the clients that do not speak the remoting protocol.
     pub(crate) other_protocols: OtherProtocolLog,
@@ -80,6 +82,7 @@ impl ProcessContext {
             reports: Arc::new(Semaphore::new(CONCURRENT_REPORTS_MAX)),
             lookups: Arc::new(Semaphore::new(CONCURRENT_LOOKUPS_MAX)),
             bytes_in_flight: Gauge::default(),
+            kept_send_backs: Arc::new(Semaphore::new(KEPT_SEND_BACKS_MAX)),
             shares: Shares::new(&limits),
             other_protocols: OtherProtocolLog::default(),
             admin_handler: OnceLock::new(),

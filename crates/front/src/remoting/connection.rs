@@ -28,7 +28,7 @@ use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
 use crate::network::shares::{Budget, Claim, Holder, ShareExceeded};
 use crate::remoting::forwarding::{RequestForwarder, forward_alone};
-use crate::remoting::hand_backs;
+use crate::remoting::hand_backs::{self, Keeper};
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::request_dispatcher::RequestDispatcher;
 use crate::remoting::request_journal::RequestJournal;
@@ -309,8 +309,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Queues a request that must not be refused. It needs no order among the client's other requests, because the client commits
-    /// past the message only after the answer.
+    /// Queues a request that must not be refused. It needs no order among the client's other requests, because the client waits for
+    /// the answer before it commits past the message.
     fn hold(&mut self, command: &Command) {
         let held_requests = self
             .held_requests
@@ -344,7 +344,7 @@ impl Connection {
             return result;
         }
         // Only the forwarding member knows the deadline of a request that it holds, so the request must not wait here.
-        if hand_backs::takes_any_answer_for_success(command) {
+        if Keeper::of(command).is_some() {
             return result;
         }
         // The forwarding member can learn that this member was elected before this member is ready to serve. So wait until it is

@@ -1,9 +1,8 @@
-//! Finds the requests whose refusal would lose a message, because their client takes every answer for a success.
+//! Finds the send-backs whose refusal would lose a message, because their client commits past it after any answer.
 //!
 //! Such a request is *held*: it has a forwarding queue apart from the client's other requests, in which it is tried again after
-//! a temporary refusal. If it has not succeeded by its deadline, it is dropped without an answer, and the client keeps the
-//! message. Only the member to which the client is connected does that. A leader tells that member about every refusal.
-//! `docs/internals/hand-backs.md` says what each official client does.
+//! a temporary refusal. Its [`Keeper`] decides for how long. Only the member to which the client is connected holds a request, and
+//! a leader tells that member about every refusal. `docs/internals/hand-backs.md` says what each official client does.
 
 use raftmq_broker::clients::accepting_broker;
 use raftmq_remoting::Command;
@@ -14,33 +13,61 @@ use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
 use crate::reply::{Refusal, RefusalReason};
 
-/// Returns true for a send-back of the Go client. Up to 2.1.2 it commits past the message after any answer. Later versions read
-/// the response code, but they report the same version number, and silence is safe for them too.
-pub(super) fn takes_any_answer_for_success(command: &Command) -> bool {
-    command.code == request::CONSUMER_SEND_MSG_BACK
-        && command.language == language::GO
-        && !command.is_oneway()
+/// The version number that the C++ client reports up to its release 1.2.4.
+const OLD_CPP_VERSION_MAX: i32 = 63;
+
+/// The side that has to keep a failed message while its copy cannot be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Keeper {
+    /// The Go client keeps the message only if it gets no answer. So the request is dropped unanswered before the client's
+    /// timeout. Versions after 2.1.2 read the response code, but report the same number, and silence is safe for them too.
+    Client,
+    /// The C++ client up to 1.2.4 commits even after a timeout, so the request is tried long after the client has gone on.
+    Broker,
 }
 
-/// Returns true if this member holds the request, so that no refusal of it may be written to `channel`.
-pub(super) fn is_held(channel: &Channel, command: &Command) -> bool {
-    takes_any_answer_for_success(command) && accepting_broker(channel.id) == 0
-}
-
-/// Returns true if another attempt may succeed, and cannot store a second copy.
-pub(super) fn is_worth_another_attempt(refusal: &Refusal) -> bool {
-    refusal.code == response::SERVICE_NOT_AVAILABLE && refusal.reason != RefusalReason::OutcomeUnknown
-}
-
-/// Logs why a held request gets no answer, as its client only sees a timeout.
-pub(super) fn log_dropped(context: &GroupContext, channel: &Channel, refusal: &Refusal) {
-    let Refusal { code, remark, .. } = refusal;
-    let (peer, now_ms) = (channel.peer, context.process.uptime_ms());
-    if let Some(before) = context.refusal_log.record(&peer.ip().to_string(), *code, now_ms) {
-        tracing::warn!(
-            event = "client-refused", %peer, code, %remark, before,
-            "a Go consumer's failed message cannot be stored for a retry: the consumer gets no answer, so it \
-             keeps the message and tries it again by itself"
-        );
+impl Keeper {
+    /// Returns `None` unless the request is a send-back whose client would lose the message after a refusal.
+    pub(super) fn of(command: &Command) -> Option<Self> {
+        if command.code != request::CONSUMER_SEND_MSG_BACK || command.is_oneway() {
+            return None;
+        }
+        match command.language {
+            language::GO => Some(Self::Client),
+            language::CPP if command.version <= OLD_CPP_VERSION_MAX => Some(Self::Broker),
+            _ => None,
+        }
     }
+
+    /// Returns true if another attempt may succeed. After an unknown outcome it may also store a second copy, which is only
+    /// worth it if the client has not kept the message.
+    pub(super) fn retries_after(self, refusal: &Refusal) -> bool {
+        refusal.code == response::SERVICE_NOT_AVAILABLE
+            && (self == Self::Broker || refusal.reason != RefusalReason::OutcomeUnknown)
+    }
+
+    /// Logs why a held request is given up, as its client does not tell.
+    pub(super) fn log_failure(self, context: &GroupContext, channel: &Channel, refusal: &Refusal) {
+        let Refusal { code, remark, .. } = refusal;
+        let (peer, now_ms) = (channel.peer, context.process.uptime_ms());
+        let sender = format!("{self:?} {}", peer.ip());
+        let Some(before) = context.refusal_log.record(&sender, *code, now_ms) else { return };
+        match self {
+            Self::Client => tracing::warn!(
+                event = "client-refused", %peer, code, %remark, before,
+                "a Go consumer's failed message cannot be stored for a retry: the consumer gets no answer, so it \
+                 keeps the message and tries it again by itself"
+            ),
+            Self::Broker => tracing::error!(
+                event = "client-refused", %peer, code, %remark, before,
+                "a C++ consumer's failed message cannot be stored for a retry, and its client skips it: reset the \
+                 consumer group's offsets to get the message again, and upgrade the client to 1.2.5 or later"
+            ),
+        }
+    }
+}
+
+/// Returns true if this member holds the request, so that only its forwarding queue may refuse it.
+pub(super) fn is_held(channel: &Channel, command: &Command) -> bool {
+    Keeper::of(command).is_some() && accepting_broker(channel.id) == 0
 }

@@ -21,7 +21,7 @@ use crate::limits::PEEK_BYTES_MAX;
 use crate::network::buffers;
 use crate::network::channel::Channel;
 use crate::network::output_buffer::WRITTEN_COUNTS_AT;
-use crate::remoting::hand_backs::takes_any_answer_for_success;
+use crate::remoting::hand_backs::Keeper;
 use crate::remoting::handlers::pull::write_retry_reply;
 use crate::remoting::requests::{self, Handler};
 use crate::reply::{Refusal, may_be_refused};
@@ -133,7 +133,7 @@ impl RequestJournal {
     pub(crate) fn record(&mut self, command: &Command, behind: usize) {
         // The next process could only answer with an error. Clients misread that as "no offset" after a consumer offset query,
         // and the Go client as a success after a send-back.
-        let understands_error = may_be_refused(command.code) && !takes_any_answer_for_success(command);
+        let understands_error = may_be_refused(command.code) && Keeper::of(command) != Some(Keeper::Client);
         if !command.is_oneway() && !command.is_response() && understands_error {
             self.record_request(command);
         }

@@ -16,7 +16,7 @@ use crate::group::dedup::DuplicateCandidate;
 use crate::group::group_context::GroupContext;
 use crate::limits::PRODUCER_GROUP_RECORD_INTERVAL;
 use crate::network::channel::Channel;
-use crate::remoting::hand_backs;
+use crate::remoting::hand_backs::Keeper;
 use crate::remoting::handlers::send_batch::{SendAnswer, SendBatch};
 use crate::remoting::handlers::sending::{
     SendRejection, convert_send, convert_send_back, create_missing_target,
@@ -109,8 +109,8 @@ impl SendDispatcher {
 
     /// Handles a consumer's send-back: adds a copy of the failed message to the batch, for a retry or as a dead letter.
     fn encode_send_back(&self, command: &Command, sends: &mut SendBatch) -> Result<(), SendRejection> {
-        // The log would refuse the copy too, but a held request can only be tried again until it is submitted.
-        if hand_backs::is_held(&self.channel, command) {
+        // The log would refuse the copy too, but a held request would then copy its message at each attempt.
+        if Keeper::of(command).is_some() {
             let replica = &self.context.replica;
             replica.group().check_disk_space().map_err(|full| Refusal::from(replica.store_error(&full)))?;
         }

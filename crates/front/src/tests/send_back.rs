@@ -5,7 +5,7 @@ use raftmq_remoting::header::SendBackHeader;
 
 use super::*;
 
-mod go_client;
+mod held;
 
 const CONSUMER_GROUP: &str = "G";
 

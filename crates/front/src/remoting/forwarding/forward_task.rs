@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use raftmq_world::hash::HashMap;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -43,7 +44,7 @@ pub(super) async fn forward_requests(queue: Arc<ForwardQueue>, forward_alone: Fo
 
 /// Waits until the first queued request is due for an attempt, and returns true. Returns false when the task should end: the
 /// client has disconnected, the queue is empty, and either only pulls are unanswered or `ends_at` has passed. This function sets
-/// `ends_at` when it first finds the queue empty after the disconnect.
+/// `ends_at` when it first finds the queue empty after the disconnect. A kept request has no such limit.
 async fn wait_for_request(
     queue: &ForwardQueue,
     streams: &LeaderStreams,
@@ -61,7 +62,8 @@ async fn wait_for_request(
             continue;
         }
         let ends_at = *ends_at.get_or_insert_with(|| Instant::now() + LEADER_WAIT_MAX);
-        if Instant::now() >= ends_at || streams.values().all(LeaderStream::has_only_pulls) {
+        let is_over = Instant::now() >= ends_at || streams.values().all(LeaderStream::has_only_pulls);
+        if is_over && !queue.has_unsettled_kept() {
             return false;
         }
         sleep(FORWARD_RETRY_DELAY).await;
@@ -89,9 +91,11 @@ async fn serve_locally(queue: &ForwardQueue, dispatcher: &mut RequestDispatcher)
     let mut requests = queue.take_all();
     let count = requests.len();
     let mut sends = SendBatch::with_capacity(requests.iter().map(|request| request.frame.len()).sum());
+    let mut submitted = Vec::new();
+    let mut refusals = BytesMut::new();
     while let Some(mut request) = requests.pop_front() {
         // The earlier requests may have taken so long that the client has given this one up.
-        if request.reply_to.is_held && request.deadline <= Instant::now() {
+        if request.reply_to.keeper.is_some() && request.deadline <= Instant::now() {
             queue.requeue(request);
             continue;
         }
@@ -99,17 +103,29 @@ async fn serve_locally(queue: &ForwardQueue, dispatcher: &mut RequestDispatcher)
         request.guard = None;
         let Some(command) = request.command() else { continue };
         let command = if request.reply_to.is_oneway { command.oneway() } else { command };
-        let Err(refusal) = dispatcher.handle(&command, &mut sends).await else { continue };
+        let Err(refusal) = dispatcher.handle(&command, &mut sends).await else {
+            submitted.extend(sends.take_held_refusal().map(|refusal| (request, refusal)));
+            continue;
+        };
         request.guard = Some(queue.open_request(request.frame.len()));
         if refusal.needs_leader {
             queue.requeue(request.retry_later());
             // This member may serve again in a moment, and the later requests must not be the first then.
             requests.drain(..).for_each(|later| queue.requeue(later));
         } else {
-            queue.retry_or_drop(request, refusal);
+            queue.retry_or_give_up(request, refusal, &mut refusals);
         }
     }
     dispatcher.finish(&mut sends);
+    for (mut request, refusal) in submitted {
+        if let Ok(refusal) = refusal.await {
+            request.guard = Some(queue.open_request(request.frame.len()));
+            queue.retry_or_give_up(request, refusal, &mut refusals);
+        }
+    }
+    if !refusals.is_empty() {
+        queue.channel.write(|out| out.extend_from_slice(&refusals));
+    }
     queue.count_forwarded(count);
 }
 

@@ -301,9 +301,9 @@ fn copy_replies(
             queue.requeue(request.retry_later());
             continue;
         }
-        if request.reply_to.is_held && code != response::SUCCESS {
+        if request.reply_to.keeper.is_some() && code != response::SUCCESS {
             let refusal = Command::decode(frame).ok().and_then(|answer| Refusal::check(answer).err());
-            queue.retry_or_drop(request, refusal.unwrap_or_else(Refusal::leader_gone));
+            queue.retry_or_give_up(request, refusal.unwrap_or_else(Refusal::leader_gone), out);
             continue;
         }
         let waited = now.saturating_duration_since(request.forwarded_at);

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::remoting::requests;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use raftmq_world::hash::HashSet;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::group::group_context::GroupContext;
-use crate::limits::{HELD_RETRY_DELAY, LEADER_WAIT_MAX, ROUTE_QUERY_TIMEOUT, SEND_LEADER_WAIT_MAX};
+use crate::limits::{LEADER_WAIT_MAX, ROUTE_QUERY_TIMEOUT, SEND_LEADER_WAIT_MAX};
 use crate::network::channel::Channel;
 use crate::remoting::forwarding::request::{OpenRequestGuard, ReplyTarget, Request};
-use crate::remoting::hand_backs;
+use crate::remoting::hand_backs::Keeper;
 use crate::reply::Refusal;
 
 pub(super) struct ForwardQueue {
@@ -31,6 +31,8 @@ pub(super) struct ForwardQueue {
     /// Each request but a pull holds a clone of this until it is answered.
     unanswered: Arc<()>,
     is_client_gone: AtomicBool,
+    /// True once the queue has had a request that is kept beyond its client's timeout.
+    has_kept: AtomicBool,
 }
 
 #[derive(Default)]
@@ -50,6 +52,7 @@ impl ForwardQueue {
             unforwarded: AtomicUsize::new(0),
             unanswered: Arc::default(),
             is_client_gone: AtomicBool::new(false),
+            has_kept: AtomicBool::new(false),
         }
     }
 
@@ -63,6 +66,7 @@ impl ForwardQueue {
         self.unforwarded.fetch_add(requests.len(), Ordering::Relaxed);
         let mut waiting = self.waiting.lock();
         for (range, request) in requests {
+            self.has_kept.fetch_or(request.kept.is_some(), Ordering::Relaxed);
             waiting.last_number += 1;
             let number = waiting.last_number;
             let unanswered = (!request.is_pull).then(|| self.unanswered.clone());
@@ -119,6 +123,11 @@ impl ForwardQueue {
         self.unforwarded.load(Ordering::Relaxed) > 0 || Arc::strong_count(&self.unanswered) > 1
     }
 
+    /// Returns true if a request may be unfinished that has to succeed even though its client has gone.
+    pub(super) fn has_unsettled_kept(&self) -> bool {
+        self.has_kept.load(Ordering::Relaxed) && self.has_unsettled()
+    }
+
     /// Records that the client has disconnected.
     pub(super) fn set_client_gone(&self) {
         self.is_client_gone.store(true, Ordering::Relaxed);
@@ -129,24 +138,32 @@ impl ForwardQueue {
         self.is_client_gone.load(Ordering::Relaxed)
     }
 
-    /// Appends a refusal to the client's output. Nothing is sent for a one-way or held request, or for a temporary error in
-    /// reply to a consumer offset query, which clients would misread as "no offset".
+    /// Appends a refusal to the client's output, if the client may get it.
     pub(super) fn refuse(&self, reply_to: &ReplyTarget, refusal: &Refusal) {
-        self.context.stats.count_refusals(requests::is_send(reply_to.code), refusal, 1);
-        if reply_to.is_held {
-            hand_backs::log_dropped(&self.context, &self.channel, refusal);
-        } else if !reply_to.is_oneway && !refusal.is_withheld(reply_to.code) {
+        if self.record_refusal(reply_to, refusal) {
             self.channel.append(|out| refusal.write(out, reply_to.serialization, reply_to.opaque));
         }
     }
 
-    /// Queues a held request again after the leader has refused it, or drops it if another attempt is useless.
-    pub(super) fn retry_or_drop(&self, request: Request, refusal: Refusal) {
-        if !hand_backs::is_worth_another_attempt(&refusal) {
-            return self.refuse(&request.reply_to, &refusal);
+    /// Counts a refusal, and returns true if the client may get it. It gets none for a one-way request, none that it would take
+    /// for a success, and no temporary error in reply to a consumer offset query, which it would misread as "no offset".
+    fn record_refusal(&self, reply_to: &ReplyTarget, refusal: &Refusal) -> bool {
+        self.context.stats.count_refusals(requests::is_send(reply_to.code), refusal, 1);
+        if let Some(keeper) = reply_to.keeper {
+            keeper.log_failure(&self.context, &self.channel, refusal);
         }
-        let not_before = Some(request.deadline.min(Instant::now() + HELD_RETRY_DELAY));
-        self.requeue(Request { not_before, last_refusal: Some(Box::new(refusal)), ..request });
+        !reply_to.is_oneway && reply_to.keeper != Some(Keeper::Client) && !refusal.is_withheld(reply_to.code)
+    }
+
+    /// Queues a held request again after the leader has refused it. If another attempt is useless, gives the request up and
+    /// appends its answer, if any, to `out`.
+    pub(super) fn retry_or_give_up(&self, request: Request, refusal: Refusal, out: &mut BytesMut) {
+        let reply_to = request.reply_to;
+        if reply_to.keeper.is_some_and(|keeper| keeper.retries_after(&refusal)) {
+            self.requeue(request.retry_after(refusal));
+        } else if self.record_refusal(&reply_to, &refusal) {
+            refusal.write(out, reply_to.serialization, reply_to.opaque);
+        }
     }
 
     /// Extends, once, the deadline of each expired send whose topic no other broker group accepts. Waiting is better than

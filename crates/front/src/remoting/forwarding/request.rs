@@ -6,12 +6,16 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use raftmq_remoting::header::SendHeader;
 use raftmq_remoting::{Command, Serialization, frame};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::group::process_context::ProcessContext;
-use crate::limits::{FORWARD_RETRY_DELAY, LEADER_WAIT_MAX, OFFSET_QUERY_LEADER_WAIT_MAX};
+use crate::limits::{
+    FORWARD_RETRY_DELAY, HELD_RETRY_DELAY_MAX, HELD_RETRY_DELAY_MIN, KEPT_SEND_BACK_TIME_MAX,
+    LEADER_WAIT_MAX, OFFSET_QUERY_LEADER_WAIT_MAX,
+};
 use crate::network::channel::Channel;
-use crate::remoting::hand_backs;
+use crate::remoting::hand_backs::Keeper;
 use crate::remoting::requests::{self, RequestSpec};
 use crate::reply::{Refusal, may_be_refused};
 
@@ -21,7 +25,7 @@ pub(super) struct Request {
     pub(super) number: u64,
     pub(super) frame: Bytes,
     pub(super) reply_to: ReplyTarget,
-    /// True if the request can safely run twice.
+    /// True if the request can safely run twice, or if a duplicate is the lesser harm.
     pub(super) is_idempotent: bool,
     pub(super) is_send: bool,
     /// True for a pull or pop, which needs no answer when the client has disconnected.
@@ -38,6 +42,10 @@ pub(super) struct Request {
     pub(super) is_overtaken: bool,
     /// The refusal of the latest attempt at a held request.
     pub(super) last_refusal: Option<Box<Refusal>>,
+    /// The number of attempts at a held request that the leader has refused.
+    pub(super) refused_attempts: u32,
+    /// Set if the request is kept beyond its client's timeout.
+    pub(super) kept: Option<OwnedSemaphorePermit>,
     pub(super) guard: Option<OpenRequestGuard>,
     /// Counts the request as unanswered in its queue until it is dropped. A pull has none, as it may be held for long.
     pub(super) _unanswered: Option<Arc<()>>,
@@ -48,19 +56,25 @@ impl Request {
         let spec = requests::find_spec(command.code).ok();
         let now = Instant::now();
         let reply_to = ReplyTarget::from_command(command);
+        let is_left_to_broker = reply_to.keeper == Some(Keeper::Broker);
+        let kept = is_left_to_broker
+            .then(|| guard.process.kept_send_backs.clone().try_acquire_owned().ok())
+            .flatten();
         Self {
             number: 0,
             frame: Bytes::new(),
             reply_to,
-            is_idempotent: spec.is_some_and(RequestSpec::is_idempotent),
+            is_idempotent: is_left_to_broker || spec.is_some_and(RequestSpec::is_idempotent),
             is_send: requests::is_send(command.code),
             is_pull: spec.is_some_and(RequestSpec::is_long_poll),
-            deadline: now + reply_to.max_wait(),
+            deadline: now + if kept.is_some() { KEPT_SEND_BACK_TIME_MAX } else { reply_to.max_wait() },
             is_deadline_extended: false,
             forwarded_at: now,
             not_before: None,
             is_overtaken: false,
             last_refusal: None,
+            refused_attempts: 0,
+            kept,
             guard: Some(guard),
             _unanswered: None,
         }
@@ -82,6 +96,17 @@ impl Request {
         Self { deadline: self.deadline.max(Instant::now() + LEADER_WAIT_MAX), ..self }
     }
 
+    /// Returns a held request with a growing delay before its next attempt.
+    pub(super) fn retry_after(self, refusal: Refusal) -> Self {
+        let delay = HELD_RETRY_DELAY_MIN.saturating_mul(2_u32.saturating_pow(self.refused_attempts));
+        Self {
+            not_before: Some(self.deadline.min(Instant::now() + delay.min(HELD_RETRY_DELAY_MAX))),
+            last_refusal: Some(Box::new(refusal)),
+            refused_attempts: self.refused_attempts + 1,
+            ..self
+        }
+    }
+
     /// Returns the request with a short delay before its next attempt.
     pub(super) fn retry_later(self) -> Self {
         Self { not_before: Some(Instant::now() + FORWARD_RETRY_DELAY), ..self }
@@ -95,15 +120,14 @@ pub(super) struct ReplyTarget {
     pub(super) opaque: i32,
     pub(super) serialization: Serialization,
     pub(super) is_oneway: bool,
-    /// True if the client would take a refusal for a success; see [`hand_backs`].
-    pub(super) is_held: bool,
+    /// Set for a held request.
+    pub(super) keeper: Option<Keeper>,
 }
 
 impl ReplyTarget {
     pub(super) fn from_command(command: &Command) -> Self {
         let Command { code, opaque, serialization, .. } = *command;
-        let is_held = hand_backs::takes_any_answer_for_success(command);
-        Self { code, opaque, serialization, is_oneway: command.is_oneway(), is_held }
+        Self { code, opaque, serialization, is_oneway: command.is_oneway(), keeper: Keeper::of(command) }
     }
 
     /// Returns how long the request is allowed to wait for a leader. Consumer offset queries have a limit of their own, because

@@ -12,6 +12,7 @@ use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::{EncodeError, write_response, write_send_response};
 use raftmq_remoting::header::{SendHeader, SendResponse};
 use raftmq_remoting::{Command, Serialization};
+use tokio::sync::oneshot;
 
 use crate::group::group_context::GroupContext;
 use crate::group::submission::Outcome;
@@ -33,6 +34,8 @@ pub(crate) struct SendBatch {
     /// Counts the batch as in flight. Taken before the first message's unique key is recorded for duplicate detection, so that a
     /// retry that finds the key also waits for this batch.
     in_flight_guard: Option<InFlightGuard>,
+    /// Set if the latest request is held.
+    held_refusal: Option<oneshot::Receiver<Refusal>>,
 }
 
 /// The parts of a send that are needed to answer it.
@@ -40,8 +43,8 @@ struct PendingReply {
     opaque: i32,
     serialization: Serialization,
     is_oneway: bool,
-    /// True if the client would take a refusal for a success; see [`hand_backs`].
-    is_held: bool,
+    /// Gets the refusal of a held request in place of the client; see [`hand_backs`].
+    holder: Option<oneshot::Sender<Refusal>>,
     /// True if the answer consists of a response code only.
     is_code_only: bool,
     queue_id: i32,
@@ -55,17 +58,15 @@ struct PendingReply {
 }
 
 impl PendingReply {
-    fn write_refusal(
-        &self,
-        context: &GroupContext,
-        channel: &Channel,
-        out: &mut BytesMut,
-        refusal: &Refusal,
-    ) {
-        if self.is_held {
-            hand_backs::log_dropped(context, channel, refusal);
-        } else {
-            refusal.write(out, self.serialization, self.opaque);
+    fn refuse(&mut self, context: &GroupContext, out: &mut BytesMut, refusal: &Refusal) {
+        match self.holder.take() {
+            Some(holder) => drop(holder.send(refusal.clone())),
+            None => {
+                context.stats.count_refusals(true, refusal, 1);
+                if !self.is_oneway {
+                    refusal.write(out, self.serialization, self.opaque);
+                }
+            }
         }
     }
 }
@@ -78,6 +79,11 @@ impl SendBatch {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.replies.is_empty()
+    }
+
+    /// If the request that was just added is held, returns the receiver of its refusal. It closes when the request has succeeded.
+    pub(crate) fn take_held_refusal(&mut self) -> Option<oneshot::Receiver<Refusal>> {
+        self.held_refusal.take()
     }
 
     /// Checks that the broker can take a send of `bytes` in addition to this batch.
@@ -118,11 +124,13 @@ impl SendBatch {
             self.in_flight_guard = Some(in_flight_guard);
         }
         self.count += encoded.records;
+        let (holder, held_refusal) = hand_backs::is_held(channel, request).then(oneshot::channel).unzip();
+        self.held_refusal = held_refusal;
         self.replies.push(PendingReply {
             opaque: request.opaque,
             serialization: request.serialization,
             is_oneway: request.is_oneway(),
-            is_held: hand_backs::is_held(channel, request),
+            holder,
             is_code_only: code_only,
             queue_id: encoded.queue_id,
             records: encoded.records,
@@ -143,6 +151,7 @@ impl SendBatch {
             count,
             capacity,
             in_flight_guard,
+            held_refusal: _,
         } = std::mem::take(self);
         self.capacity = capacity;
         let bytes = records.len();
@@ -210,13 +219,13 @@ impl PendingSends {
         self.channel.append(|out| {
             let mut at = 0;
             let mut key_start = 0;
-            for reply in &self.replies {
+            for reply in &mut self.replies {
                 let own = &positions[at..at + reply.records as usize];
                 let key = &self.keys[key_start..reply.key_end];
                 at += reply.records as usize;
                 key_start = reply.key_end;
                 if !reply.is_oneway {
-                    self.write_stored(context, out, reply, own, key, trace_on);
+                    Self::write_stored(context, out, reply, own, key, trace_on);
                 }
             }
         });
@@ -235,10 +244,9 @@ impl PendingSends {
 
     /// Encodes the answer to one committed send: success, or a refusal if its topic was deleted in the meantime.
     fn write_stored(
-        &self,
         context: &GroupContext,
         out: &mut BytesMut,
-        reply: &PendingReply,
+        reply: &mut PendingReply,
         positions: &[MessagePosition],
         key: &str,
         trace_on: bool,
@@ -247,9 +255,7 @@ impl PendingSends {
         // the whole request fails.
         if !positions.iter().all(MessagePosition::is_in_queue) {
             context.stats.count_put_failed(1);
-            let deleted = Refusal::from(Error::TopicDeleted);
-            context.stats.count_refusals(true, &deleted, 1);
-            return reply.write_refusal(context, &self.channel, out, &deleted);
+            return reply.refuse(context, out, &Error::TopicDeleted.into());
         }
         let written = if reply.is_code_only {
             write_response(out, reply.serialization, reply.opaque, response::SUCCESS, None, &[], &[])
@@ -272,12 +278,10 @@ impl PendingSends {
     fn refuse(&mut self, context: &GroupContext, refusal: &Refusal) {
         self.in_flight_guard = None;
         context.stats.count_put_failed(self.replies.len() as u64);
-        context.stats.count_refusals(true, refusal, self.replies.len() as u64);
-        self.channel.append(|out| {
-            for reply in self.replies.iter().filter(|reply| !reply.is_oneway) {
-                reply.write_refusal(context, &self.channel, out, refusal);
-            }
-        });
+        // The channel drops the output for a client that has gone, but the holder of a request still needs the refusal.
+        let mut refusals = BytesMut::new();
+        self.replies.iter_mut().for_each(|reply| reply.refuse(context, &mut refusals, refusal));
+        self.channel.append(|out| out.extend_from_slice(&refusals));
     }
 }
 
@@ -354,7 +358,7 @@ mod tests {
             opaque: 5,
             serialization: Serialization::Json,
             is_oneway: false,
-            is_held: false,
+            holder: None,
             is_code_only: false,
             queue_id: 0,
             records: 2,

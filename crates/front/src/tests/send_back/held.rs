@@ -1,4 +1,4 @@
-//! Tests that the Go client gets no refusal of a send-back, which it would take for a success, while other clients do.
+//! Tests that no message is lost by the clients that take a refused send-back for a success: Go's, and the old one for C++.
 
 use std::sync::atomic::Ordering;
 
@@ -9,6 +9,7 @@ use super::super::full_disk::BlockedSyncDisk;
 use super::super::shares::{SharedGroup, account, by};
 use super::super::test_cluster::TestCluster;
 use super::*;
+use crate::limits::KEPT_SEND_BACKS_MAX;
 use crate::remoting::forwarding::forward_alone;
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::request_dispatcher::RequestDispatcher;
@@ -207,7 +208,7 @@ async fn send_back_is_dropped_by_an_overloaded_or_stopping_broker() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn send_back_is_dropped_if_the_log_refuses_its_copy() {
+async fn refusal_by_the_log_goes_to_the_holder_and_not_to_the_client() {
     let disk = FakeUsageDisk::default();
     let cluster = TestCluster::start_in_worlds(&[], |_| disk.world()).await;
     let (leader, group) = &cluster.members[cluster.leader().await];
@@ -218,15 +219,55 @@ async fn send_back_is_dropped_if_the_log_refuses_its_copy() {
     let channel = leader.context.connections.all().into_iter().find(|channel| channel.peer == peer).unwrap();
     let mut dispatcher = RequestDispatcher::new(leader.context.clone(), channel, forward_alone);
     let mut sends = SendBatch::default();
-    for request in [Command { opaque: 70, ..from_go(request.clone()) }, Command { opaque: 71, ..request }] {
-        dispatcher.handle(&request, &mut sends).await.unwrap();
-    }
+    dispatcher.handle(&Command { opaque: 70, ..from_go(request.clone()) }, &mut sends).await.unwrap();
+    let held_refusal = sends.take_held_refusal().unwrap();
+    dispatcher.handle(&Command { opaque: 71, ..request }, &mut sends).await.unwrap();
 
     disk.set_free_bytes(0);
     wait_until(|| group.check_disk_space().is_err()).await;
     dispatcher.finish(&mut sends);
     let answer = client.read_answer().await;
     assert_eq!((answer.opaque, answer.code), (71, response::SERVICE_NOT_AVAILABLE));
+    assert_eq!(held_refusal.await.unwrap().code, answer.code);
     assert_no_answer(&mut client).await;
+    cluster.stop().await;
+}
+
+fn from_cpp(version: i32, request: Command) -> Command {
+    Command { language: language::CPP, version, ..request }
+}
+
+fn count_kept(broker: &BrokerServer) -> usize {
+    KEPT_SEND_BACKS_MAX - broker.context.process.kept_send_backs.available_permits()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_of_old_cpp_client_is_stored_after_the_client_has_gone() {
+    let disk = FakeUsageDisk::default();
+    let cluster = TestCluster::start_in_worlds(&[], |_| disk.world()).await;
+    let at = cluster.leader().await;
+    let ((leader, group), (follower, _)) = (&cluster.members[at], &cluster.members[(at + 1) % 3]);
+    let request = store_first_retry(leader).await;
+
+    disk.set_free_bytes(0);
+    wait_until(|| group.check_disk_space().is_err()).await;
+    for broker in [leader, follower] {
+        let mut client = Client::connect(broker.address).await;
+        let newer = client.call(from_cpp(333, request.clone())).await;
+        assert_eq!(newer.code, response::SERVICE_NOT_AVAILABLE, "this client keeps the message");
+        client.write([from_cpp(63, request.clone())]).await;
+        wait_until(|| count_kept(broker) == 1).await;
+    }
+    // A request beyond the limit is given up at the usual deadline, which has then passed for the kept ones too.
+    let permits = leader.context.process.kept_send_backs.clone();
+    let _others = permits.acquire_many_owned(KEPT_SEND_BACKS_MAX as u32 - 1).await.unwrap();
+    let beyond_limit = Client::connect(leader.address).await.call(from_cpp(63, request)).await;
+    assert!(beyond_limit.remark.unwrap().contains("disk is full"));
+
+    disk.set_free_bytes(1 << 40);
+    wait_until(|| count_kept(leader) == KEPT_SEND_BACKS_MAX - 1 && count_kept(follower) == 0).await;
+    wait_until(|| count_retries(leader) == 3).await;
+    let missing = Client::connect(follower.address).await.call(from_cpp(63, send_back(1, 0))).await;
+    assert_eq!(missing.code, response::SYSTEM_ERROR, "a permanent error is answered");
     cluster.stop().await;
 }
