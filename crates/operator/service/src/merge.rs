@@ -249,6 +249,7 @@ impl Merge for Reset {
     fn absorb(&mut self, other: Self) {
         self.repeated += other.repeated;
         self.skipped += other.skipped;
+        self.skipped_retries = self.skipped_retries.zip(other.skipped_retries).map(|(own, more)| own + more);
         self.queues.extend(other.queues);
     }
 }
