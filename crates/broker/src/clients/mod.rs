@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `registry` | [`ClientRegistry`]: registration and removal of clients, within limits |
 //! | `queries` | queries about the registered clients and their subscriptions |
+//! | `listing` | all clients in the order of their list |
 //! | `tables` | the registry's maps by group and by connection, which are kept consistent |
 //! | `group` | one consumer group with its subscriptions |
 //! | `subscriptions` | the topics and filters of a consumer |
@@ -22,6 +23,7 @@ mod address_counts;
 mod audience;
 mod data;
 mod group;
+mod listing;
 mod members;
 mod queries;
 mod registry;
@@ -36,6 +38,7 @@ pub use data::{
     Client, Connection, ConsumeFromWhere, ConsumeSettings, ConsumeType, ConsumerData, MessageModel,
     Subscription,
 };
+pub use listing::ListedClient;
 pub use members::{accepting_broker, remote_connection_id};
 pub use queries::{ClientRegistration, ConsumerGroupInfo};
 pub use registry::{ClientRegistry, HeartbeatEffect};

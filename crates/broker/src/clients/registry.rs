@@ -57,7 +57,7 @@ impl<C: Connection> ClientRegistry<C> {
             tables.remove_membership(orphan, &membership);
         }
         tables.all_producers.insert(Member::new(client.clone(), now_ms));
-        tables.add_membership(membership, client, before.is_none());
+        tables.add_membership(membership, client, before.as_ref());
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl<C: Connection> ClientRegistry<C> {
         for orphan in group.members.orphans_of(client) {
             must_notify_members |= tables.remove_membership(orphan, &membership);
         }
-        tables.add_membership(membership, client, before.is_none());
+        tables.add_membership(membership, client, before.as_ref());
         Ok(HeartbeatEffect { must_notify_members, is_filter_changed })
     }
 

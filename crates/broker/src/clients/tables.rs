@@ -6,7 +6,8 @@ use raftmq_world::hash::{HashMap, HashSet};
 use super::address_counts::AddressCounts;
 use super::data::{Client, Connection};
 use super::group::ConsumerGroup;
-use super::members::Members;
+use super::listing::ClientListing;
+use super::members::{Member, Members};
 
 /// The registered producers and consumers, indexed by group name and by connection id.
 pub(super) struct ClientTables<C: Connection> {
@@ -16,6 +17,7 @@ pub(super) struct ClientTables<C: Connection> {
     pub(super) all_producers: Members<C>,
     pub(super) consumers: HashMap<String, ConsumerGroup<C>>,
     pub(super) by_connection: HashMap<u64, HashSet<Membership>>,
+    pub(super) listing: ClientListing,
     /// The number of memberships over all connections.
     pub(super) memberships: AddressCounts,
     /// The memory used by the subscriptions of all consumer groups, in bytes.
@@ -36,6 +38,7 @@ impl<C: Connection> Default for ClientTables<C> {
             all_producers: Members::default(),
             consumers: HashMap::default(),
             by_connection: HashMap::default(),
+            listing: ClientListing::default(),
             memberships: AddressCounts::default(),
             subscription_bytes: AddressCounts::default(),
         }
@@ -43,12 +46,21 @@ impl<C: Connection> Default for ClientTables<C> {
 }
 
 impl<C: Connection> ClientTables<C> {
-    /// Adds a membership to `by_connection`, after the caller has added the client to the group. `is_new` is false if the
-    /// heartbeat only renewed the membership. If the connection has closed in the meantime, the client is removed from the group
-    /// instead.
-    pub(super) fn add_membership(&mut self, membership: Membership, client: &Client<C>, is_new: bool) {
+    /// Adds a membership to `by_connection`, after the caller has added the client to the group. `before` is the member that
+    /// it has replaced, if the heartbeat only renewed the membership. If the connection has closed in the meantime, the client is
+    /// removed from the group instead.
+    pub(super) fn add_membership(
+        &mut self,
+        membership: Membership,
+        client: &Client<C>,
+        before: Option<&Member<C>>,
+    ) {
         let connection = client.connection.id();
-        self.memberships.add(client.connection.address().ip(), is_new.into());
+        self.memberships.add(client.connection.address().ip(), before.is_none().into());
+        if before.is_none_or(|before| before.client.id != client.id) {
+            before.into_iter().for_each(|renamed| self.listing.remove(&renamed.client, &membership));
+            self.listing.add(client, &membership);
+        }
         // `connection_closed` has already run for a closed connection, so nothing else would remove this membership.
         if client.connection.is_closed() {
             self.remove_membership(connection, &membership);
@@ -107,9 +119,10 @@ impl<C: Connection> ClientTables<C> {
         must_notify
     }
 
-    /// Removes a membership from `by_connection` and from the total count.
+    /// Removes a membership from `by_connection`, the listing and the total count.
     fn forget_membership(&mut self, client: &Client<C>, membership: &Membership) {
         let connection = client.connection.id();
+        self.listing.remove(client, membership);
         self.memberships.sub(client.connection.address().ip(), 1);
         let Some(memberships) = self.by_connection.get_mut(&connection) else { return };
         memberships.remove(membership);

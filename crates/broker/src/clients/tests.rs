@@ -361,3 +361,38 @@ fn address_that_has_filled_the_registry_leaves_the_reserve_to_another() {
         assert!(join(FROM_OTHER_HOST));
     }
 }
+
+#[test]
+fn list_follows_registrations_and_begins_at_any_client() {
+    let clients = ClientRegistry::new(&Limits::default());
+    let list = |start| -> Vec<_> {
+        let describe = |listed: ListedClient<TestConnection>| {
+            let role = if listed.consume_type.is_some() { "consumes" } else { "produces" };
+            format!("{} {role} in {} over {}", listed.client.id, listed.group, listed.client.connection.id)
+        };
+        clients.list_from(start).map(describe).collect()
+    };
+    for (id, connection, group) in
+        [("a", 1, "g"), ("a", 2, "g"), ("a", 2, "h"), ("a@1", 3, "g"), ("old", 4, "g")]
+    {
+        clients.register_consumer(&consumer_data(group, &[]), false, &client(id, connection), 0).unwrap();
+    }
+    clients.register_producer("g", &client("a", 1), 0).unwrap();
+    clients.register_consumer(&consumer_data("g", &[]), false, &client("a1", 4), 0).unwrap();
+    // The encoded ids are "a%401/", "a/" and "a1/".
+    let all = [
+        "a@1 consumes in g over 3",
+        "a produces in g over 1",
+        "a consumes in g over 2",
+        "a consumes in h over 2",
+        "a1 consumes in g over 4",
+    ];
+    assert_eq!(list(None), all);
+    assert_eq!(list(Some(("a", "h"))), all[3..]);
+    assert_eq!(list(Some(("a0", "g"))), all[4..]);
+
+    clients.connection_closed(2);
+    assert_eq!(list(Some(("a", "g"))), [all[1], "a consumes in g over 1", all[4]]);
+    clients.remove_silent_clients(2 * CLIENT_EXPIRY.as_millis() as u64);
+    assert!(clients.tables.lock().listing.is_empty());
+}
