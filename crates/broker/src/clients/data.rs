@@ -122,6 +122,13 @@ pub struct ConsumeSettings {
     pub model: MessageModel,
 }
 
+impl ConsumeSettings {
+    /// Java's and Go's pull consumers declare the end of the queue, whatever their application has chosen.
+    pub(super) fn surely_starts_at_end(self) -> bool {
+        self.from_where.is_queue_end() && self.kind != ConsumeType::Actively
+    }
+}
+
 /// A consumer's subscription to one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscription {

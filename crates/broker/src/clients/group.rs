@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
 use super::address_counts::AddressCounts;
 use super::data::{Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
 use super::members::{Member, Members};
-use super::start_position::StartPosition;
 use super::subscriptions::{Declared, MemberSubscriptions, Subscriptions, fingerprint_of};
 
 struct Party {
@@ -25,6 +26,8 @@ pub(super) struct ConsumerGroup<C: Connection> {
     /// The subscriptions of each party that has a consumer. An older connection of a consumer can still have the
     /// subscriptions that this consumer has replaced over another connection, and these are left out.
     pub(super) running: Arc<[Arc<Subscriptions>]>,
+    /// The subscribed topics that some parties have lacked, each with the time at which that began.
+    pub(super) added_topics: BTreeMap<String, Instant>,
 }
 
 impl<C: Connection> Default for ConsumerGroup<C> {
@@ -34,6 +37,7 @@ impl<C: Connection> Default for ConsumerGroup<C> {
             members: Members::default(),
             parties: BTreeMap::new(),
             running: Arc::default(),
+            added_topics: BTreeMap::new(),
         }
     }
 }
@@ -70,8 +74,8 @@ impl<C: Connection> ConsumerGroup<C> {
             Some(party) => party.subscriptions.clone(),
             None => Arc::new(Subscriptions::compile(data.consume_settings.model, &declared, fingerprint)),
         };
-        let start = StartPosition::after(before.map(|before| before.start), data.consume_settings);
-        MemberSubscriptions { shared, versions: versions.into_values().collect(), start }
+        let starts_at_end = data.consume_settings.surely_starts_at_end();
+        MemberSubscriptions { shared, versions: versions.into_values().collect(), starts_at_end }
     }
 
     /// Returns by how many bytes the memory grows if the member on a connection gets these subscriptions.
@@ -140,7 +144,19 @@ impl<C: Connection> ConsumerGroup<C> {
         } else if ways == 1 && self.running.len() > 1 {
             tracing::info!(group, "the consumers of a consumer group have the same subscriptions again");
         }
+        self.note_added_topics(&running);
         Some(std::mem::replace(&mut self.running, running.into()))
+    }
+
+    fn note_added_topics(&mut self, running: &[Arc<Subscriptions>]) {
+        let mut subscribers = BTreeMap::new();
+        for topic in running.iter().flat_map(|party| party.topics()) {
+            *subscribers.entry(topic).or_insert(0) += 1;
+        }
+        self.added_topics.retain(|topic, _| subscribers.contains_key(topic.as_str()));
+        for (topic, _) in subscribers.into_iter().filter(|(_, parties)| *parties < running.len()) {
+            self.added_topics.entry(topic.to_owned()).or_insert_with(Instant::now);
+        }
     }
 
     /// Returns the subscriptions that a consumer has declared last, over any of its connections.

@@ -14,7 +14,6 @@
 //! | `tables` | the registry's maps by group and by connection, which are kept consistent |
 //! | `group` | one consumer group with its subscriptions |
 //! | `subscriptions` | the topics and filters of a consumer |
-//! | `start_position` | where a consumer starts in a queue without an offset |
 //! | `audience` | what a read needs to know about the consumers of its group |
 //! | `members` | the members of one group |
 //! | `data` | the information that clients send in heartbeats |
@@ -27,7 +26,6 @@ mod listing;
 mod members;
 mod queries;
 mod registry;
-mod start_position;
 mod subscriptions;
 mod tables;
 #[cfg(test)]

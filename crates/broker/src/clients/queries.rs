@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::data::{
     Client, Connection, ConsumeSettings, ConsumeType, ConsumerData, MessageModel, Subscription,
@@ -139,6 +140,19 @@ impl<C: Connection> ClientRegistry<C> {
     pub fn consume_settings(&self, group: &str) -> Option<ConsumeSettings> {
         let tables = self.tables.lock();
         tables.consumers.get(group).map(|group| group.consume_settings)
+    }
+
+    /// Returns true if a topic has subscribers in a consumer group, and all of them are known to start at the end of its queues.
+    pub fn starts_at_queue_end(&self, group: &str, topic: &str) -> bool {
+        let tables = self.tables.lock();
+        let subscribers =
+            tables.consumers.get(group).into_iter().flat_map(|group| group.subscribers_of(topic));
+        subscribers.map(|(_, own)| own.starts_at_end).min() == Some(true)
+    }
+
+    /// Returns how long ago a deployment began to add a topic to the subscriptions of a consumer group.
+    pub fn added_topic_age(&self, group: &str, topic: &str) -> Option<Duration> {
+        Some(self.tables.lock().consumers.get(group)?.added_topics.get(topic)?.elapsed())
     }
 
     /// Returns true if a member of a consumer group has declared its subscriptions.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use raftmq_world::hash::hash_of;
 
 use super::data::{MessageModel, Subscription};
-use super::start_position::StartPosition;
 use crate::consume::filter::{Filter, FilterError, SUB_ALL, is_tag_type, split_tags};
 use crate::limits::SQL_OPERATIONS_PER_GROUP_MAX;
 
@@ -118,7 +117,8 @@ pub struct MemberSubscriptions {
     pub shared: Arc<Subscriptions>,
     /// One version for each of the shared subscriptions.
     pub(super) versions: Arc<[i64]>,
-    pub(super) start: StartPosition,
+    /// See [`ConsumeSettings::surely_starts_at_end`](super::data::ConsumeSettings::surely_starts_at_end).
+    pub(super) starts_at_end: bool,
 }
 
 impl MemberSubscriptions {

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::group::body_digests::BodyDigests;
 use crate::group::config::BrokerConfig;
 use crate::group::dedup::SendDedup;
+use crate::group::late_starts::LateStarts;
 use crate::group::other_groups::OtherGroups;
 use crate::group::process_context::ProcessContext;
 use crate::group::rebalance_notifier::RebalanceNotifier;
@@ -54,6 +55,7 @@ pub(crate) struct GroupContext {
     pub(crate) refusal_log: RefusalLog,
     pub(crate) registration_status: RegistrationStatus,
     pub(crate) other_groups: OtherGroups,
+    pub(crate) late_starts: LateStarts,
     /// Exclusive groups share these locks, by the hash of their names; see `grpc/lite_relay.rs`.
     pub(crate) lite_relay_turns: [tokio::sync::Mutex<()>; 32],
     pub(crate) contact: tokio::sync::watch::Sender<Contact>,
@@ -131,6 +133,7 @@ impl GroupContext {
             refusal_log: RefusalLog::default(),
             registration_status: RegistrationStatus::new(&config.namesrv),
             other_groups: OtherGroups::default(),
+            late_starts: LateStarts::default(),
             lite_relay_turns: Default::default(),
             contact: tokio::sync::watch::Sender::new(Contact::Starting),
             stats: Stats::default(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raftmq_broker::Error;
 use raftmq_broker::clients::{Client, Connection, ConsumerData};
 use raftmq_broker::metadata::names::check_producer_group;
-use raftmq_message::topic::{GROUP_NAME_LEN_MAX, is_system_group};
+use raftmq_message::topic::{GROUP_NAME_LEN_MAX, RETRY_PREFIX, is_system_group, validate_topic};
 use raftmq_remoting::body::{HeartbeatData, ProducerData};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::command::language;
@@ -110,7 +110,7 @@ pub(crate) fn apply_heartbeat(
 }
 
 /// Creates those of the consumer groups that do not exist yet, if this broker is the leader. Continues after a failure, and
-/// returns the first error. A consumer group's settings depend on its topics, so none is created before a consumer has named one.
+/// returns the first error.
 pub(crate) async fn create_missing_groups(
     context: &GroupContext,
     groups: Vec<String>,
@@ -119,13 +119,29 @@ pub(crate) async fn create_missing_groups(
     for group in
         groups.iter().filter(|group| !is_system_group(group) && !context.replica.is_device_group(group))
     {
-        let is_described =
-            || context.state.groups.has(group) || context.broker.clients().has_subscriber(group);
-        if context.leader_term().is_ok() && is_described() {
+        if context.leader_term().is_ok()
+            && (context.state.groups.has(group) || are_topics_known(context, group).await)
+        {
             created = created.and(context.create_group(group).await.map(drop));
         }
     }
     created
+}
+
+/// The settings of a new consumer group depend on the types of its topics. Returns false if no consumer has named them yet, or if
+/// only other broker groups have them. The consumer group is then created when it reads here.
+async fn are_topics_known(context: &GroupContext, group: &str) -> bool {
+    let clients = context.broker.clients();
+    let mut topics = clients.subscribed_topics(group);
+    topics.retain(|topic| !topic.starts_with(RETRY_PREFIX));
+    let Some(first) = topics.first() else { return clients.has_subscriber(group) };
+    if topics.iter().any(|topic| context.state.topics.has(topic)) || validate_topic(first).is_err() {
+        return true;
+    }
+    let name_servers = context.registration_status.addresses();
+    let elsewhere =
+        context.other_groups.queues(&context.config, &name_servers, &*context.process.world.network, first);
+    Box::pin(elsewhere).await.is_none_or(|queues| queues.is_empty())
 }
 
 /// Registers a client in a consumer group, and notifies the group's members and long-polling pulls of any change.

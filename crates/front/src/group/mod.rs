@@ -42,6 +42,7 @@ mod first_users;
 pub(crate) mod group_context;
 pub(crate) mod heartbeats;
 pub(crate) mod kv_changes;
+pub(crate) mod late_starts;
 pub(crate) mod leader;
 mod lite_subscriptions;
 pub(crate) mod logins;

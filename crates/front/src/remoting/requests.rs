@@ -314,10 +314,11 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         QUERY_CONSUMER_OFFSET,
         Leader,
         (GroupAndTopic, &[Sub, Get]),
-        Handler::Background(|context, _, command| {
+        Handler::Background(|context, channel, command| {
             let context = context.clone();
+            let connection = channel.id;
             let command = command.with_own_memory();
-            Ok(Box::pin(async move { offsets::query_consumer_offset(&context, &command).await }))
+            Ok(Box::pin(async move { offsets::query_consumer_offset(&context, connection, &command).await }))
         }),
     ),
     RequestSpec::new(LOCK_BATCH_MQ, Leader, (NamedInBody, &[Sub]), ordered!(locks::lock_queues)),

@@ -22,6 +22,18 @@ fn offset_query(group: &str) -> Command {
     Command::request(request::QUERY_CONSUMER_OFFSET, ext.into_iter().collect())
 }
 
+/// Returns the answer to a query for the end of queue 1.
+async fn end_offset(client: &mut Client) -> i64 {
+    let ext = [("topic", "T"), ("queueId", "1")].into_iter().collect();
+    client
+        .call_ok(Command::request(request::GET_MAX_OFFSET, ext))
+        .await
+        .ext
+        .get_i64("offset")
+        .unwrap()
+        .unwrap()
+}
+
 /// Returns the offset at which a group starts in queue 1, or `None` if the broker leaves that decision to the
 /// consumers.
 async fn first_offset(client: &mut Client, group: &str) -> Option<i64> {
@@ -60,6 +72,9 @@ async fn group_gets_all_messages_of_queue_that_was_added_while_it_was_away() {
         None,
         "only its consumers know if they want the older messages"
     );
+    assert_eq!(end_offset(&mut f.client().await).await, 3, "other clients are told the real end");
+    assert_eq!(end_offset(&mut client).await, 2, "a consumer that chooses the end misses nothing");
+    assert_eq!(end_offset(&mut client).await, 3);
     client.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
     assert_eq!(first_offset(&mut client, "G").await, Some(2), "it starts after the older messages");
     let from_start =
@@ -88,6 +103,9 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     broker.retention().request_scan().unwrap();
     f.wait_until(|f| f.group.store().queue("T", 1).is_some_and(|queue| queue.min_offset() == 1)).await;
     store_topic(broker, Topic::new("T", 2, 6)).await.unwrap();
+    send_to(&mut producer, 1).await;
+    let stored_ms = f.group.clock().now_ms();
+    f.wait_until(|f| f.group.clock().now_ms() > stored_ms + 50).await;
 
     let deploy = async |group, consume_from_where, consume_type| {
         let mut new = f.client().await;
@@ -99,14 +117,19 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     };
     let _first = deploy("first", ConsumeFromWhere::FirstOffset, ConsumeType::Passively).await;
     let _time = deploy("time", ConsumeFromWhere::Timestamp, ConsumeType::Passively).await;
-    let [mut puller, _old] = deploy("pull", ConsumeFromWhere::LastOffset, ConsumeType::Actively).await;
+    let [mut puller, old] = deploy("pull", ConsumeFromWhere::LastOffset, ConsumeType::Actively).await;
     // The steward goes through the consumer groups in the order of their names, so this one comes last.
     let _last = deploy("z", ConsumeFromWhere::LastOffset, ConsumeType::Passively).await;
-    f.wait_until(|f| f.state.offsets.get("z", "T", 1) == Some(1)).await;
+    f.wait_until(|f| f.state.offsets.get("z", "T", 1).is_some()).await;
     for group in ["first", "time", "pull"] {
         assert_eq!(first_offset(&mut producer, group).await, None, "{group}");
     }
-    assert_eq!(puller.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await, 0);
-    f.wait_until(|f| f.state.offsets.get("pull", "T", 1) == Some(1)).await;
+
+    // The pull consumer takes the queue over, and shows that it starts at the end.
+    send_to(&mut producer, 1).await;
+    drop(old);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("pull").len() == 1).await;
+    assert_eq!(first_offset(&mut puller, "pull").await, None);
+    assert_eq!(end_offset(&mut puller).await, 2, "it gets the message from during the deployment");
     f.stop().await;
 }

@@ -12,6 +12,7 @@ use raftmq_remoting::header::{
 use raftmq_store::Boundary;
 
 use crate::group::group_context::GroupContext;
+use crate::group::late_starts::Starter;
 use crate::network::channel::Channel;
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
@@ -29,7 +30,11 @@ fn offset_reply(offset: u64) -> HandlerResult {
 
 /// Handles request 14: returns the offset that a group has committed for a queue. If the group has committed none, returns either
 /// an offset to start from or `QUERY_NOT_FOUND`, which leaves the choice to the client.
-pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: &Command) -> HandlerResult {
+pub(crate) async fn query_consumer_offset(
+    context: &Arc<GroupContext>,
+    connection: u64,
+    command: &Command,
+) -> HandlerResult {
     let header = QueryConsumerOffsetHeader::decode(command)?;
     let group = &header.consumer_group;
     let topic = &header.topic;
@@ -48,27 +53,7 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
         // Without this wait, a queue whose messages were only just acknowledged could look empty.
         context.replica.wait_until_visible().await;
         context.leader_term()?;
-        let memory_bytes = context.process.world.memory_bytes;
-        let starts_at_end = context.broker.clients().starts_at_queue_end(group, topic);
-        let lookup = context.run_patient_lookup(move |context| {
-            let queues = context.broker.queues();
-            let topic = &header.topic;
-            let queue_id = header.queue_id;
-            let of_lane = queues
-                .existing_queue_id(topic, queue_id)
-                .and_then(|id| queues.lane_start(&header.consumer_group, topic, id));
-            let first =
-                of_lane.or_else(|| initial_offset(queues.new_group_queue(topic, queue_id), memory_bytes));
-            if first.is_some() || topic.starts_with(RETRY_PREFIX) {
-                return first;
-            }
-            // Given "not found", a consumer that starts at the end would skip the messages that its consumer group has not
-            // seen. Any other consumer may also want the older ones, so it gets only an answer that skips nothing.
-            let unseen = queues.first_unseen_offset(&header.consumer_group, topic, queue_id)?;
-            let stored = queues.offset_bounds(topic, queue_id.cast_unsigned());
-            (starts_at_end || unseen <= stored.0).then_some(unseen)
-        });
-        first = lookup.await?;
+        first = context.run_patient_lookup(move |context| start_offset(context, connection, &header)).await?;
     }
     first.map_or_else(
         || {
@@ -77,6 +62,33 @@ pub(crate) async fn query_consumer_offset(context: &Arc<GroupContext>, command: 
         },
         offset_reply,
     )
+}
+
+/// Returns the offset at which a consumer starts in a queue in which its group has none, or `None` to leave that to the consumer.
+/// May block on the disk.
+fn start_offset(context: &GroupContext, connection: u64, header: &QueryConsumerOffsetHeader) -> Option<u64> {
+    let QueryConsumerOffsetHeader { consumer_group: group, topic, queue_id, .. } = header;
+    let queues = context.broker.queues();
+    let clients = context.broker.clients();
+    let id = queues.existing_queue_id(topic, *queue_id)?;
+    let first = queues.lane_start(group, topic, id).or_else(|| {
+        initial_offset(queues.new_group_queue(topic, *queue_id), context.process.world.memory_bytes)
+    });
+    if first.is_some() || topic.starts_with(RETRY_PREFIX) {
+        return first;
+    }
+    let since_deployment = clients.added_topic_age(group, topic).map(|age| {
+        let since_ms = context.replica.group().clock().now_ms() - age.as_millis() as i64;
+        queues.offset_at_time(topic, id, since_ms, Boundary::Lower).unwrap_or(0)
+    });
+    let owed =
+        queues.first_unseen_offset(group, topic, *queue_id).into_iter().chain(since_deployment).min()?;
+    // A consumer that does not start at the end may also want the messages before the first owed one.
+    if owed <= queues.offset_bounds(topic, id).0 || clients.starts_at_queue_end(group, topic) {
+        return Some(owed);
+    }
+    context.late_starts.offer(Starter { connection, topic, queue_id: *queue_id }, owed);
+    None
 }
 
 /// Handles request 15: commits a group's offset for a queue. The offset is recorded before this function returns, so that
@@ -144,7 +156,7 @@ fn queue_bounds(context: &GroupContext, topic: &str, queue_id: i32) -> (u64, u64
     queues.existing_queue_id(topic, queue_id).map_or((0, 0), bounds)
 }
 
-/// Handles request 30: returns the offset after a queue's last committed message.
+/// Handles request 30: returns the offset after a queue's last committed message, or a [late start](crate::group::late_starts).
 pub(crate) async fn max_offset(
     context: &GroupContext,
     channel: &Channel,
@@ -153,8 +165,8 @@ pub(crate) async fn max_offset(
     context.replica.wait_until_visible().await;
     context.leader_term()?;
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
-    let end = queue_bounds(context, &topic, queue_id).1;
-    context.broker.clients().note_end_query(channel.id, &topic);
+    let late_start = context.late_starts.take(Starter { connection: channel.id, topic: &topic, queue_id });
+    let end = late_start.unwrap_or_else(|| queue_bounds(context, &topic, queue_id).1);
     if let Ok(queue_id) = u32::try_from(queue_id) {
         context.broker.note_offset_query(channel.id, &topic, queue_id, end);
     }
