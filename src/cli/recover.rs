@@ -151,6 +151,7 @@ async fn check_recovery(
     }
     let (others, own) = (recovery.other_voters(), usize::from(recovery.is_voter()));
     let (mut reachable, voters) = (own, others.len() + own);
+    let mut are_all_asked = true;
     for (other, address) in &others {
         let answers = accepts_connections(address, world).await;
         reachable += usize::from(answers);
@@ -162,6 +163,7 @@ async fn check_recovery(
             tokio::time::timeout(ANSWER_TIMEOUT, recovery.find_recovered_group(address, identity, with_tls))
                 .await;
         if answers && !matches!(successor, Ok(Ok(_))) {
+            are_all_asked = false;
             print_line(format!(
                 "warning: cannot ask node {other} whether it has been recovered already. If it has, recovering \
                  this node too would create a second broker group {broker}. If the nodes use TLS, give this \
@@ -185,6 +187,11 @@ async fn check_recovery(
         !recovery.is_retired() || args.force_new_quorum && !has_majority,
         "a node cannot start from this directory any more. To use the directory again, permanently stop \
          the broker group that now has the same broker name, and then use --force-new-quorum"
+    );
+    ensure!(
+        !has_majority || are_all_asked,
+        "{reachable} of {voters} voters are reachable, so this node must not be recovered. If none of them has \
+         been recovered, start this node, and no message is lost"
     );
     ensure!(
         !has_majority,

@@ -617,6 +617,7 @@ fn retirement_waits_for_lite_topics_whose_clients_are_offline() {
         "cluster add-broker broker-b --yes",
         "topic create Chats --broker broker-b --type lite",
         "group create agents --orderly true --attribute lite.bind.topic=Chats",
+        "group create phones --orderly true --attribute lite.bind.topic=Chats",
         "group create audit --orderly true --attribute lite.bind.topic=Chats --attribute lite.sub.wildcard=true",
         "send Chats hello --lite-topic alice",
         "send Chats hello --lite-topic bob --property INNER_MULTI_DISPATCH=%LMQ%kitchen",
@@ -628,13 +629,15 @@ fn retirement_waits_for_lite_topics_whose_clients_are_offline() {
     cluster.succeed(1, "offset reset audit Chats --to last --yes");
     let plan = cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
     assert!(plan.contains("has read each lite topic") && plan.contains("A light queue that no"), "{plan}");
-    let wait_for = |name: &str| {
-        let reason = format!("the lite topic {name} of Chats on broker-b");
+    let wait_for = |group: &str, name: &str| {
+        let reason = format!("{group} to read the lite topic {name} of Chats on broker-b");
         wait_until(&reason, || cluster.succeed(2, "cluster layout").contains(&reason));
     };
-    wait_for("alice");
-    cluster.succeed(1, "offset reset agents Chats --lite-topic alice --to last --yes");
-    wait_for("bob");
+    for group in ["agents", "phones"] {
+        wait_for(group, "alice");
+        cluster.succeed(1, &format!("offset reset {group} Chats --lite-topic alice --to last --yes"));
+    }
+    wait_for("agents", "bob");
     cluster.succeed(1, "topic delete Chats --broker broker-b --yes");
     assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
     assert_eq!(cluster.json(1, "topic show Chats")["message_type"], "LITE");

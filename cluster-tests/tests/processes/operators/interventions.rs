@@ -138,7 +138,8 @@ fn reset_to_a_time_keeps_popped_messages_that_wait_for_their_retry() {
         let reset = format!("offset reset {} {}", popper.group(), popper.topic());
         wait_until("the leases", || count(&shop, &format!("/groups/{}/in-flight", popper.group())) == 2);
         shop.expect(&format!("{reset} --to last --preview"), "This includes 2 messages in flight");
-        shop.expect(&format!("{reset} --to {time_ms} --yes"), "skips 0 messages");
+        let done = shop.expect(&format!("{reset} --to {time_ms} --yes"), "skips 0 messages");
+        assert!(popper.group() != "Concurrent" || done.contains("gets 2 messages again"), "{done}");
         assert_eq!(popper.pop(&mut shop, 2), ["one", "two"], "{popper:?}");
     }
 }
@@ -277,6 +278,11 @@ fn pulled_message_returns_as_a_retry_unless_no_consumer_would_get_it() {
     shop.run("offset reset reports Orders --to first --yes");
     pull(&mut shop, "reports", "Orders", 0);
     expect_refusal(&shop, &resend("Orders", "reports"), "do not read its retries");
+    shop.run("message skip Orders broker-a/0/0 --group reports --yes");
+    expect_refusal(&shop, &resend("%DLQ%reports", "reports"), "do not read its retries");
+    expect_refusal(&shop, "dlq resend reports broker-a/0/0 --yes", "do not read its retries");
+    let done = shop.run(&resend("%DLQ%billing", "billing"));
+    assert!(!done.contains("twice"), "{done}");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::consume::owed::{Backlog, is_bound, lease_of, light_backlog, lite_plac
 use crate::consume::readers::Protocol;
 use crate::consume::retry_queues::{addressee, is_retry_queue};
 use crate::error::Error;
+use crate::produce::send::origin_topic;
 use crate::queue::light_queues::light_queues_of;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
@@ -157,17 +158,28 @@ impl Intervention<'_> {
         if self.is_filtered_out(message) {
             return refusal(ACTION, &format!("it does not match the subscription of {group}"));
         }
+        self.check_reads_retries(ACTION, message)
+    }
+
+    /// Checks that the running consumers would get a retry of a message or of a dead letter. `action` completes "cannot …".
+    ///
+    /// # Errors
+    /// They pull the message's topic, but not their retries.
+    pub fn check_reads_retries(&self, action: &str, message: &RecordView<'_>) -> Result<(), Error> {
+        let group = self.group;
         let retries = retry_topic(group);
+        let pulls = |topic| self.offsets.readers.reads(Protocol::Pull, group, topic);
         let lacks_retries =
             |audience: &Audience| audience.parties.iter().all(|party| party.get(&retries).is_none());
         if self.audience.as_ref().is_some_and(lacks_retries)
-            && self.offsets.readers.reads(Protocol::Pull, group, message.topic())
+            && pulls(origin_topic(message))
+            && !pulls(&retries)
         {
             let reason = format!(
                 "the consumers of {group} do not read its retries, as is usual for pull consumers: reset \
                  the offset of the message's queue instead"
             );
-            return refusal(ACTION, &reason);
+            return refusal(action, &reason);
         }
         Ok(())
     }

@@ -11,6 +11,7 @@
 //! | `group_context` | all shared state of one Raft group |
 //! | `heartbeats` | registers clients in their groups |
 //! | `kv_changes` | changes the KV configuration of the embedded name servers |
+//! | `late_starts` | the start of a consumer that asks for the end of a queue |
 //! | `leader` | the leader, and the way of calls to it |
 //! | `lite_subscriptions` | changes subscriptions to lite topics, and tells evicted clients |
 //! | `logins`, `stand_in_users` | the users with which a member checks logins |

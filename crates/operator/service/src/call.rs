@@ -376,12 +376,12 @@ pub(crate) struct Remains {
     pub(crate) has_light_queues: bool,
 }
 
-/// A lite topic with messages that no consumer group has begun to read.
+/// A lite topic with messages that a consumer group has not begun to read.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct UnreadLiteTopic {
     pub(crate) parent: String,
     pub(crate) name: String,
-    /// One of the consumer groups that could subscribe to it.
+    /// That consumer group, whose clients could subscribe to it.
     pub(crate) group: String,
 }
 

@@ -309,6 +309,8 @@ impl LocalMember {
             copies.report.skipped += 1;
             return Ok(());
         }
+        let intervention = self.broker().intervention(&resend.group);
+        intervention.check_reads_retries("resend the dead letter", &record).map_err(problem_of)?;
         if copies.entries.last().is_none_or(|(records, _)| records.bytes.len() + slice.len() > ENTRY_BYTES) {
             copies.entries.push(Default::default());
         }

@@ -106,7 +106,7 @@ impl LocalMember {
         by_parent
     }
 
-    /// Finds a lite topic with messages that none of these consumer groups has begun. No lag covers such messages while their
+    /// Finds a lite topic with messages that one of these consumer groups has not begun. No lag covers such messages while their
     /// client is offline. May block on disk reads.
     fn unread_lite_topic(
         &self,
@@ -115,13 +115,13 @@ impl LocalMember {
         let replica = self.broker().replica();
         for (parent, groups) in subscribers {
             for child in replica.store().children().of_parent(parent, 0) {
-                let has_begun =
-                    |group: &String| self.state().offsets.get(group, parent, child.queue_id).is_some();
-                if !groups.iter().any(has_begun)
+                let has_not_begun =
+                    |group: &&String| self.state().offsets.get(group, parent, child.queue_id).is_none();
+                if let Some(group) = groups.iter().find(has_not_begun)
                     && ChildReader::new(replica, child.clone()).unexpired_from(0, true)? < child.offsets().end
                 {
-                    let (parent, name) = (parent.clone(), child.name.clone());
-                    return Ok(groups.first().cloned().map(|group| UnreadLiteTopic { parent, name, group }));
+                    let name = child.name.clone();
+                    return Ok(Some(UnreadLiteTopic { parent: parent.clone(), name, group: group.clone() }));
                 }
             }
         }

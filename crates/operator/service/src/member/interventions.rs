@@ -5,6 +5,7 @@ use raftmq_broker::consume::interventions::Skip;
 use raftmq_broker::consume::owed::Fate;
 use raftmq_broker::produce::send::{RecordBuffer, SendError};
 use raftmq_message::RecordView;
+use raftmq_message::topic::dlq_topic;
 use raftmq_store::LogSlice;
 
 use super::dead_letters::problem_of_resend;
@@ -69,8 +70,8 @@ impl LocalMember {
             Err(error) => return Err(problem_of_resend(error)),
             Ok(_) => {}
         }
-        let is_owed =
-            !matches!(self.broker().fate_of(group, &message), None | Some(Fate::Passed | Fate::Dead));
+        let is_owed = *topic != dlq_topic(group)
+            && !matches!(self.broker().fate_of(group, &message), None | Some(Fate::Passed | Fate::Dead));
         Ok(Vec::from_iter(is_owed.then(|| tr!("answer-consumer-group-gets-original-too"))))
     }
 

@@ -163,6 +163,8 @@ impl LocalMember {
                 false => skipped,
             };
             effect.skipped += passed.saturating_sub(kept);
+            // Their leases end, so they come again at once.
+            effect.repeated += kept;
             deferred += backlog.deferred();
             let lag_after = backlog.max_offset.saturating_sub(after);
             effect.queues.push(QueueReset {

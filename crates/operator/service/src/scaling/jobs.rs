@@ -205,8 +205,8 @@ fn consumption_by(laggard: &Laggard, broker: &str) -> Translated {
 }
 
 fn obstacle(broker: &str, remains: Remains) -> Option<Translated> {
-    if let Some(UnreadLiteTopic { parent, name, .. }) = remains.unread_lite_topic {
-        return Some(tr_all!("layout-consumer-to-read-lite-topic", name, parent, broker));
+    if let Some(UnreadLiteTopic { parent, name, group }) = remains.unread_lite_topic {
+        return Some(tr_all!("layout-consumer-to-read-lite-topic", group, name, parent, broker));
     }
     match remains.laggard {
         Some(laggard) => Some(consumption_by(&laggard, broker)),
