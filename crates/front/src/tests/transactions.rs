@@ -425,6 +425,7 @@ async fn list_is_complete_right_after_a_restart() {
     }
     assert!(f.broker.context.replica.wait_until_visible().await);
     let f = f.restart().await;
+    assert_eq!(f.broker.context.broker.transactions().pending_count(), COUNT as u64);
     let last =
         f.broker.context.broker.transactions().pending_transactions(None, COUNT as u64 - 1, 9, |_| true);
     assert_eq!(last.unwrap().items.len(), 1);

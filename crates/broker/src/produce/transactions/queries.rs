@@ -95,6 +95,14 @@ impl Transactions {
         OpenTransactions(self.transaction_state.clone())
     }
 
+    /// Counts the half messages for which [`Self::is_pending`] is true. The count is too high while the replay is behind, but
+    /// never too low.
+    pub fn pending_count(&self) -> u64 {
+        let stored = self.replica.store().queue(TRANS_HALF_TOPIC, 0).map_or(0, |queue| queue.max_offset());
+        let transaction_state = self.transaction_state.lock();
+        transaction_state.pending.count() as u64 + stored.saturating_sub(transaction_state.next_half_offset())
+    }
+
     /// Returns the number of pending half messages by producer group.
     pub fn pending_by_group(&self) -> Vec<(Arc<str>, u64)> {
         let mut counts: Vec<_> = self.transaction_state.lock().pending.by_group().collect();

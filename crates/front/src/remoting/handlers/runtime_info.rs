@@ -27,8 +27,6 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
     let flush_behind = status.max_physical_offset.saturating_sub(status.flushed_physical_offset);
     let dir = &context.replica.group().config().dir;
     let (disk_ratio, capacity) = disk_usage(context);
-    let open_transactions: u64 =
-        context.broker.transactions().pending_by_group().iter().map(|(_, count)| count).sum();
     let own = [
         ("brokerVersionDesc", VERSION_NAME.to_owned()),
         ("brokerVersion", raftmq_remoting::command::ROCKETMQ_VERSION_ORDINAL.to_string()),
@@ -47,7 +45,7 @@ fn runtime_table(context: &GroupContext) -> BTreeMap<String, String> {
         (ROLE_KEY, format!("{:?}", status.role)),
         ("raftTerm", status.term.to_string()),
         (MEMBERS_KEY, format_members(&status)),
-        (OPEN_TRANSACTIONS_KEY, open_transactions.to_string()),
+        (OPEN_TRANSACTIONS_KEY, context.broker.transactions().pending_count().to_string()),
     ];
     let mut table: BTreeMap<_, _> = own.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
     table.insert(format!("commitLogDiskRatio_{}", dir.display()), disk_ratio);
