@@ -431,3 +431,32 @@ async fn list_is_complete_right_after_a_restart() {
     assert_eq!(last.unwrap().items.len(), 1);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_commit_fails_after_its_topic_has_left_and_earlier_decisions_stay_final() {
+    let f = Fixture::start_configured(|config| {
+        with_frequent_checks(config);
+        config.dynamic_config.transactions.checks_max = 0;
+    })
+    .await;
+    let mut client = f.client().await;
+    let mut halves = Vec::new();
+    for key in ["rolled back", "committed", "undecided"] {
+        halves.push(client.call_ok(send_half_message(key, "")).await);
+        pull_messages(&mut client, TRANS_CHECK_MAX_TIME_TOPIC, halves.len()).await;
+    }
+    client.call_ok(end_transaction_request(&end_header(&halves[0], ROLLBACK))).await;
+    client.call_ok(end_transaction_request(&end_header(&halves[1], COMMIT))).await;
+    let delete = [("topic", "T")].into_iter().collect();
+    client.call_ok(Command::request(request::DELETE_TOPIC_IN_BROKER, delete)).await;
+
+    let answer = client.call(end_transaction_request(&end_header(&halves[2], COMMIT))).await;
+    assert_eq!(answer.code, response::SYSTEM_ERROR);
+    assert!(answer.remark.unwrap().contains("raftmq message resend"));
+    for offset in 0..2 {
+        let refused = resend_given_up(&f, offset).await;
+        assert!(matches!(refused, Err(raftmq_broker::Error::EndTransactionRejected(_))));
+    }
+    assert_eq!(resend_given_up(&f, 2).await, Ok(false));
+    f.stop().await;
+}

@@ -272,8 +272,10 @@ impl PlanBuilder<'_> {
         message: &HalfMessage<'_>,
         outcome: Outcome,
     ) -> Result<EndTransactionOutcome, Error> {
-        // A broker group that is being retired may be deleted before any consumer gets the message.
-        if outcome == Outcome::Committed && self.replica.state().handover.change().is_some() {
+        // No consumer comes for a topic that has left this broker group, and a retirement may delete the message unread.
+        let state = self.replica.state();
+        let is_deliverable = state.topics.has(message.topic()) && state.handover.change().is_none();
+        if outcome == Outcome::Committed && !is_deliverable {
             return Err(ONLY_RESENDABLE);
         }
         self.add_message(message, outcome)?;

@@ -102,9 +102,6 @@ impl LocalMember {
         let Ok(record) = RecordView::parse(&copy) else { return Ok(None) };
         let topic = record.property(names::REAL_TOPIC).unwrap_or_default();
         let id = record.property(names::UNIQ_KEY).unwrap_or_default();
-        if !self.state().topics.has(topic) {
-            return Ok(None);
-        }
         match self.broker().transactions().commit_discarded(copy.clone()).await {
             Ok(true) => {}
             Ok(false) => return Ok(None),
