@@ -644,6 +644,25 @@ fn retirement_waits_for_lite_topics_whose_clients_are_offline() {
 }
 
 #[test]
+fn plan_of_a_retirement_names_the_given_up_transactions() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "cluster add-broker broker-b --yes");
+    cluster.succeed(1, "topic create Payments --broker broker-b");
+    cluster.succeed(1, "settings set transaction_check_max 0 --yes");
+    let properties = "TRAN_MSG=true;PGROUP=shop;UNIQ_KEY=P0;CHECK_IMMUNITY_TIME_IN_SECONDS=0;";
+    let properties = properties.replace('=', "\u{1}").replace(';', "\u{2}");
+    let fields = json!({ "a": "shop", "b": "Payments", "c": "TBW102", "d": "1", "e": "0", "f": "4", "g": "1000", "h": "0", "i": properties });
+    let mut connection = TcpStream::connect(cluster.client_address(1, 10_921)).unwrap();
+    connection.write_all(&encode_request(request::SEND_MESSAGE_V2, &fields, b"paid")).unwrap();
+    wait_until("the broker to give up", || {
+        cluster.json(1, "topic show TRANS_CHECK_MAX_TIME_TOPIC")["messages"] == 1
+    });
+    let plan = cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
+    assert!(plan.contains("has given up 1 transaction") && plan.contains("raftmq message resend"), "{plan}");
+}
+
+#[test]
 fn topic_is_resized_and_spread_inside_the_cluster() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);

@@ -451,6 +451,7 @@ layout-for-about-s-stores-all = { " " }For about { $seconds } s, { $only } store
 layout-for-s = { $clients }, for { $seconds } s
 layout-gets-sends-of-that-only = { $heir } takes over the sends to { $topics } that only { $broker } accepts now.
 layout-give-up = Give up { $broker }
+layout-given-up-transactions-are-deleted = The messages of the transactions that { $broker } gives up are deleted with it, and so far it has given up { $transactions }. List them with `raftmq message list TRANS_CHECK_MAX_TIME_TOPIC`, and deliver the ones that your application has committed with `raftmq message resend` first.
 layout-has-and-had-before-its = { $broker } has { $voters }, and had { $former_voter_count } before its restore or recovery.
 layout-has-missed-changes-of-users = { $broker } has missed changes of users, settings, topics or consumer groups.
 layout-has-no-leader-so-all = { $broker } has no leader, so all its messages are given up, whether or not they were consumed. If its nodes return, they keep its data until the name is used for a new broker group.

@@ -589,6 +589,7 @@ layout-for-about-s-stores-all = 在约 { $seconds } 秒内，{ $only } 会把发
 layout-for-s = { $clients }，共 { $seconds } 秒
 layout-gets-sends-of-that-only = { $heir } 将接收仅由 { $broker } 接收的 { $topics }的消息。
 layout-give-up = 放弃 { $broker }
+layout-given-up-transactions-are-deleted = { $broker } 所放弃事务的消息将随其一起被删除，目前它已放弃 { $transactions }。请先用 `raftmq message list TRANS_CHECK_MAX_TIME_TOPIC` 查看，并用 `raftmq message resend` 投递应用已提交的那些消息。
 layout-has-and-had-before-its = { $broker } 有 { $voters }，而还原或恢复之前有 { $former_voter_count } 个。
 layout-has-missed-changes-of-users = { $broker } 错过了用户、配置、主题或消费者组的变更。
 layout-has-no-leader-so-all = { $broker } 没有 Leader，因此其全部消息无论是否已消费都将被放弃。重新上线的节点会保留其数据，直到该名称再次被使用。

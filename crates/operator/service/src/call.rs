@@ -374,6 +374,9 @@ pub(crate) struct Remains {
     pub(crate) has_lite_topics: bool,
     #[serde(default)]
     pub(crate) has_light_queues: bool,
+    /// The stored messages of transactions that were given up, including those that were committed or rolled back later.
+    #[serde(default)]
+    pub(crate) given_up_transactions: u64,
 }
 
 /// A lite topic with messages that a consumer group has not begun to read.

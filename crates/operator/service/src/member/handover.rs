@@ -14,7 +14,9 @@ use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{HandoverCommand, Topic};
 use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
 use raftmq_message::properties::names;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC};
+use raftmq_message::topic::{
+    DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC,
+};
 use raftmq_message::{RecordView, timer};
 use raftmq_store::{NO_PARENT, StoreError};
 use tokio::time::sleep;
@@ -84,6 +86,7 @@ impl LocalMember {
             oldest.map(|group| group.name).or_else(|| Some(unread_lite_topic.as_ref()?.group.clone()));
         let children = self.broker().replica().store().children();
         let has_children = |parent: &str| children.of_parent(parent, 0).next().is_some();
+        let given_up = self.state().topics.get(TRANS_CHECK_MAX_TIME_TOPIC);
         Ok(Remains {
             is_handing_over: self.handover().is_some(),
             is_nearly_empty,
@@ -93,6 +96,7 @@ impl LocalMember {
             unread_lite_topic,
             has_lite_topics: subscribers.keys().any(|parent| has_children(parent)),
             has_light_queues: has_children(NO_PARENT),
+            given_up_transactions: given_up.map_or(0, |topic| self.broker().message_count(&topic)),
         })
     }
 

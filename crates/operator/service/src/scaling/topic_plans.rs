@@ -181,13 +181,25 @@ impl Home<'_> {
             let topics = counted(unordered.len() as u64, "topic");
             tr!("layout-several-broker-groups-keep-such", topics, first, window = window_note(seconds))
         }));
-        let Remains { messages, laggard, has_lite_topics, has_light_queues, .. } =
-            self.call(broker, &Call::Remains).await?;
+        let Remains {
+            messages,
+            laggard,
+            has_lite_topics,
+            has_light_queues,
+            has_transactions,
+            given_up_transactions,
+            ..
+        } = self.call(broker, &Call::Remains).await?;
         plan.notes.push(tr!(
             "layout-is-deleted-with-its-when",
             broker,
             messages = counted(messages, "message")
         ));
+        // An open transaction can be given up while the change waits for it.
+        if given_up_transactions > 0 || has_transactions {
+            let transactions = counted(given_up_transactions, "transaction");
+            plan.notes.push(tr!("layout-given-up-transactions-are-deleted", broker, transactions));
+        }
         plan.notes.extend(has_light_queues.then(|| tr!("layout-light-queues-are-deleted-unread")));
         plan.notes.extend(has_lite_topics.then(|| tr!("layout-change-also-waits-for-lite-topics")));
         plan.notes.push(broadcasters_note());
