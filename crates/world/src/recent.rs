@@ -23,11 +23,6 @@ impl<K: Hash + Eq, V, const MAX: usize> RecentMap<K, V, MAX> {
         self.newer.get(key).or_else(|| self.older.get(key))
     }
 
-    pub fn remove(&mut self, key: &K) -> Option<V> {
-        let older = self.older.remove(key);
-        self.newer.remove(key).or(older)
-    }
-
     pub fn insert(&mut self, key: K, value: V) {
         if self.newer.len() >= MAX / 2 {
             self.older = std::mem::take(&mut self.newer);

@@ -1,5 +1,6 @@
 //! Topics, consumer groups and settings that only some broker groups have.
 
+use raftmq_remoting::codes::request;
 use serde_json::json;
 
 use super::shop::{Shop, api};
@@ -54,4 +55,18 @@ fn overview_names_what_differs_between_broker_groups() {
     shop.run("group create shipping --orderly true");
     shop.run("settings set retention_hours 720 --yes");
     wait_until("no difference", || named() == [false; 3]);
+}
+
+#[test]
+fn broker_group_that_lacks_a_consumers_topic_does_not_choose_its_order() {
+    let mut shop = Shop::start();
+    shop.run("topic create Parcels --type fifo --broker broker-b");
+    wait_until("the topic", || shop.get("/topics?search=Parcels")["items"][0]["name"] == "Parcels");
+    let consumer = |group: &str, topic: &str| json!({ "groupName": group, "subscriptionDataSet": [{ "topic": topic, "subString": "*", "subVersion": 1 }] });
+    let consumers = [consumer("couriers", "Parcels"), consumer("auditors", "Orders")];
+    let heartbeat = json!({ "clientID": "host-1@7", "consumerDataSet": consumers, "producerDataSet": [] });
+    shop.call(0, request::HEART_BEAT, json!({}), &heartbeat.to_string());
+    let groups = || shop.get("/groups")["items"].to_string();
+    wait_until("the other consumer group", || groups().contains("auditors"));
+    assert!(!groups().contains("couriers"), "{}", groups());
 }

@@ -28,17 +28,21 @@ struct LateStart {
     offered_at: Instant,
 }
 
+/// An entry is `None` once it has been taken.
 #[derive(Default)]
-pub(crate) struct LateStarts(Mutex<RecentMap<u64, LateStart, STARTS_MAX>>);
+pub(crate) struct LateStarts(Mutex<RecentMap<u64, Option<LateStart>, STARTS_MAX>>);
 
 impl LateStarts {
     pub(crate) fn offer(&self, starter: Starter<'_>, offset: u64) {
-        self.0.lock().insert(hash_of(starter), LateStart { offset, offered_at: Instant::now() });
+        self.0.lock().insert(hash_of(starter), Some(LateStart { offset, offered_at: Instant::now() }));
     }
 
     /// Returns the offset that takes the place of the queue's end in one answer.
     pub(crate) fn take(&self, starter: Starter<'_>) -> Option<u64> {
-        let start = self.0.lock().remove(&hash_of(starter))?;
+        let key = hash_of(starter);
+        let mut starts = self.0.lock();
+        let start = (*starts.get(&key)?)?;
+        starts.insert(key, None);
         (start.offered_at.elapsed() <= QUERY_DELAY_MAX).then_some(start.offset)
     }
 }
