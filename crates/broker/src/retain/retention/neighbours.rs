@@ -25,8 +25,6 @@ const ROUNDS_WITH_ROOM: usize = 3;
 pub struct DiskSample {
     sizes: DiskSizes,
     has_room: bool,
-    /// False if the disk refuses messages.
-    has_space: bool,
     /// True if this member's full disk could make the broker group delete its oldest segment.
     pub(crate) may_delete: bool,
 }
@@ -44,12 +42,7 @@ impl DiskSample {
         let is_voter = replica.group().voting_nodes().contains(&replica.node_id());
         let may_delete =
             settings.is_forced && !settings.is_paused && is_voter && !waits_for_archive && !is_mostly_pending;
-        Some(Self {
-            sizes: own.sizes?,
-            has_room: has_room(&own, settings.disk_forced),
-            has_space: own.has_space,
-            may_delete,
-        })
+        Some(Self { sizes: own.sizes?, has_room: has_room(&own, settings.disk_forced), may_delete })
     }
 }
 
@@ -94,11 +87,12 @@ impl Neighbours {
                 .get(member)
                 .map_or(0, |before| sample.sizes.log_bytes.saturating_sub(before.sizes.log_bytes))
         };
-        let mut keeping = self.latest.iter().filter(|(other, sample)| *other != name && !sample.may_delete);
-        if !before.has_space && !now.has_space {
-            // The node has started on a full disk, where nothing grows. So any such neighbour may have filled it.
-            return keeping
-                .any(|(_, other)| !other.has_space && other.sizes.total_bytes == now.sizes.total_bytes);
+        let keeping = self.latest.iter().filter(|(other, sample)| *other != name && !sample.may_delete);
+        // The node does not know who has filled a disk before its start. It suspects a neighbour that would have to delete too.
+        let is_suspect =
+            |other: &DiskSample| !other.has_room && other.sizes.total_bytes == now.sizes.total_bytes;
+        if !before.has_room && !now.has_room && keeping.clone().any(|(_, other)| is_suspect(other)) {
+            return true;
         }
         let kept_bytes: u64 = keeping.map(|(other, sample)| growth_of(other, sample)).sum();
         // A broker group on another disk takes none of this log's capacity.
@@ -128,8 +122,7 @@ mod tests {
             let sample = |log_bytes: u64, beside: u64, may_delete| {
                 let capacity_bytes = DISK - self.other_files - if self.has_two_disks { 0 } else { beside };
                 let sizes = DiskSizes { total_bytes: DISK, capacity_bytes, log_bytes, reserve_bytes: 10 };
-                let has_space = log_bytes + sizes.reserve_bytes < capacity_bytes;
-                DiskSample { sizes, has_room: log_bytes * 100 < capacity_bytes * 85, has_space, may_delete }
+                DiskSample { sizes, has_room: log_bytes * 100 < capacity_bytes * 85, may_delete }
             };
             let samples =
                 [("own", sample(own, other, true)), ("other", sample(other, own, self.other_may_delete))];
@@ -153,13 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn node_that_starts_on_a_full_disk_suspects_a_neighbour_that_may_not_delete() {
+    fn node_that_starts_without_room_suspects_a_neighbour_that_is_over_its_limit_too() {
         let mut model = Model::default();
-        assert!(model.is_filled(450, 545));
+        assert!(model.is_filled(460, 500));
         model.other_may_delete = true;
-        assert!(!model.is_filled(450, 545));
-        let mut model = Model { has_two_disks: true, ..Model::default() };
-        assert!(!model.is_filled(995, 500));
+        assert!(!model.is_filled(460, 500));
+        assert!(!Model::default().is_filled(800, 100), "this neighbour has room");
     }
 
     #[test]
