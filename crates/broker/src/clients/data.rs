@@ -32,6 +32,13 @@ impl<C> Clone for Client<C> {
     }
 }
 
+/// The membership of a connection in one group.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Membership {
+    pub(super) is_consumer: bool,
+    pub(super) group: String,
+}
+
 /// The offset at which a consumer group without committed offsets starts to consume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ConsumeFromWhere {

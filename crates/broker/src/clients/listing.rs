@@ -5,17 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::data::{Client, Connection, ConsumeType};
-use super::registry::ClientRegistry;
-use super::tables::Membership;
-
-/// A client in one of its groups.
-pub struct ListedClient<C> {
-    pub client: Client<C>,
-    pub group: String,
-    /// `None` in a producer group.
-    pub consume_type: Option<ConsumeType>,
-}
+use super::data::{Client, Connection, Membership};
 
 /// A name that sorts as it does when it is percent-encoded and followed by a slash. Brokers of all releases continue and merge
 /// the pages of the list by such texts.
@@ -77,35 +67,25 @@ impl ClientListing {
         self.0.is_empty()
     }
 
-    /// Returns the first entry from `position` on, and moves `position` behind all connections of that client and group.
-    fn advance(&self, position: &mut Bound<Entry>) -> Option<&Entry> {
+    /// Returns the client id and the membership of the first entry from `position` on, and moves `position` behind all
+    /// connections of that client and group.
+    pub(super) fn advance(&self, Position(position): &mut Position) -> Option<(&str, Membership)> {
         let entry = self.0.range((position.as_ref(), Bound::Unbounded)).next()?;
         *position = Bound::Excluded(Entry { connection: u64::MAX, ..entry.clone() });
-        Some(entry)
+        Some((&entry.id.0, Membership { is_consumer: entry.is_consumer, group: entry.group.0.to_string() }))
     }
 }
 
-impl<C: Connection> ClientRegistry<C> {
-    /// Lists the clients by id and then by group, a producer before a consumer. The list begins at the id and group in `start`.
-    /// If several open connections share both, it has the newest. The registry is locked only during each step.
-    pub fn list_from(
-        &self,
-        start: Option<(&str, &str)>,
-    ) -> impl Iterator<Item = ListedClient<C>> + use<'_, C> {
-        let start = start.map(|(id, group)| Entry::new(id.into(), group, false, 0));
-        let mut position = start.map_or(Bound::Unbounded, Bound::Included);
-        let steps = std::iter::from_fn(move || {
-            let tables = self.tables.lock();
-            let Entry { id, group: SortedName(group), is_consumer, .. } =
-                tables.listing.advance(&mut position)?;
-            let consumers = tables.consumers.get(&**group).filter(|_| *is_consumer);
-            let members = consumers.map(|known| &known.members).or_else(|| tables.producers.get(&**group));
-            Some(members.and_then(|members| members.newest_member(&id.0)).map(|member| ListedClient {
-                client: member.client.clone(),
-                group: group.to_string(),
-                consume_type: consumers.map(|known| known.consume_settings.kind),
-            }))
-        });
-        steps.flatten()
+/// A place in the listing.
+pub(super) struct Position(Bound<Entry>);
+
+impl Position {
+    /// Returns the place of a client id and a group, or the beginning.
+    pub(super) fn at(start: Option<(&str, &str)>) -> Self {
+        Self(
+            start.map_or(Bound::Unbounded, |(id, group)| {
+                Bound::Included(Entry::new(id.into(), group, false, 0))
+            }),
+        )
     }
 }

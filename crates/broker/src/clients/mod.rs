@@ -36,8 +36,7 @@ pub use data::{
     Client, Connection, ConsumeFromWhere, ConsumeSettings, ConsumeType, ConsumerData, MessageModel,
     Subscription,
 };
-pub use listing::ListedClient;
 pub use members::{accepting_broker, remote_connection_id};
-pub use queries::{ClientRegistration, ConsumerGroupInfo};
+pub use queries::{ClientRegistration, ConsumerGroupInfo, ListedClient};
 pub use registry::{ClientRegistry, HeartbeatEffect};
 pub use subscriptions::{CompiledSubscription, MemberSubscriptions, Subscriptions};

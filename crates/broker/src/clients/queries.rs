@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::data::{
-    Client, Connection, ConsumeSettings, ConsumeType, ConsumerData, MessageModel, Subscription,
+    Client, Connection, ConsumeSettings, ConsumeType, ConsumerData, Membership, MessageModel, Subscription,
 };
+use super::listing::Position;
 use super::members::{Member, Members, accepting_broker};
 use super::registry::ClientRegistry;
 use super::subscriptions::Subscriptions;
-use super::tables::Membership;
 
 /// The groups that a client has registered for over one connection.
 #[derive(Debug)]
@@ -20,6 +20,14 @@ pub struct ClientRegistration<C> {
     pub producers: Vec<String>,
     /// The client's consumer groups, with their subscriptions.
     pub consumers: Vec<ConsumerData>,
+}
+
+/// A client in one of its groups.
+pub struct ListedClient<C> {
+    pub client: Client<C>,
+    pub group: String,
+    /// `None` in a producer group.
+    pub consume_type: Option<ConsumeType>,
 }
 
 /// A consumer group's members and subscriptions.
@@ -33,6 +41,27 @@ pub struct ConsumerGroupInfo<C> {
 }
 
 impl<C: Connection> ClientRegistry<C> {
+    /// Lists the clients by id and then by group, a producer before a consumer. The list begins at the id and group in `start`.
+    /// If several open connections share both, it has the newest. The registry is locked only during each step.
+    pub fn list_from(
+        &self,
+        start: Option<(&str, &str)>,
+    ) -> impl Iterator<Item = ListedClient<C>> + use<'_, C> {
+        let mut position = Position::at(start);
+        let steps = std::iter::from_fn(move || {
+            let tables = self.tables.lock();
+            let (id, Membership { is_consumer, group }) = tables.listing.advance(&mut position)?;
+            let consumers = tables.consumers.get(&group).filter(|_| is_consumer);
+            let members = consumers.map(|known| &known.members).or_else(|| tables.producers.get(&group));
+            Some(members.and_then(|members| members.newest_member(id)).map(|member| ListedClient {
+                client: member.client.clone(),
+                group,
+                consume_type: consumers.map(|known| known.consume_settings.kind),
+            }))
+        });
+        steps.flatten()
+    }
+
     /// Returns the connections that members of a consumer group have to this broker.
     pub fn consumer_connections(&self, group: &str) -> Vec<Arc<C>> {
         let tables = self.tables.lock();

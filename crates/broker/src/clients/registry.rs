@@ -2,11 +2,11 @@
 
 use parking_lot::Mutex;
 
-use super::data::{Client, Connection, ConsumerData};
+use super::data::{Client, Connection, ConsumerData, Membership};
 use super::group::{ConsumerGroup, topics_of};
 use super::members::{Member, Members, accepting_broker};
 use super::subscriptions::MemberSubscriptions;
-use super::tables::{ClientTables, Membership};
+use super::tables::ClientTables;
 use crate::error::{Error, LimitReached};
 use crate::limits::{CLIENT_EXPIRY, Limits, is_within_share};
 

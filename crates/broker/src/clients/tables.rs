@@ -4,7 +4,7 @@
 use raftmq_world::hash::{HashMap, HashSet};
 
 use super::address_counts::AddressCounts;
-use super::data::{Client, Connection};
+use super::data::{Client, Connection, Membership};
 use super::group::ConsumerGroup;
 use super::listing::ClientListing;
 use super::members::{Member, Members};
@@ -22,13 +22,6 @@ pub(super) struct ClientTables<C: Connection> {
     pub(super) memberships: AddressCounts,
     /// The memory used by the subscriptions of all consumer groups, in bytes.
     pub(super) subscription_bytes: AddressCounts,
-}
-
-/// The membership of a connection in one group.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) struct Membership {
-    pub(super) is_consumer: bool,
-    pub(super) group: String,
 }
 
 impl<C: Connection> Default for ClientTables<C> {
