@@ -47,6 +47,8 @@ pub(super) struct Consumer {
     /// The number of crashes. Each start has a new client id.
     crashes: usize,
     is_running: bool,
+    /// True if the consumer group did not exist before the present request for messages.
+    creates_group: bool,
     held: VecDeque<HeldMessage>,
 }
 
@@ -165,6 +167,8 @@ impl Consumer {
     ) -> Result<()> {
         self.start(session).await?;
         let is_push = self.protocol == Protocol::GrpcPush;
+        let orderly = group_config(session, self.group).await?["consumeMessageOrderly"].as_bool();
+        self.creates_group = orderly.is_none();
         let batch = Batch {
             id: batch,
             group: self.group,
@@ -173,7 +177,7 @@ impl Consumer {
             queues: 0..QUEUES_MAX,
             protocol: self.protocol,
             filter: self.filter,
-            is_orderly: group_config(session, self.group).await?["consumeMessageOrderly"] == true,
+            is_orderly: orderly == Some(true),
             invisible_ms: if is_push { PUSH_LEASE_MS } else { i64::from(invisible_s) * 1000 },
             messages: Vec::new(),
         };
@@ -260,12 +264,18 @@ impl Consumer {
         outcome.map(drop)
     }
 
-    async fn pop(&mut self, session: &mut Session, batch: Batch, verdicts: &[Verdict]) -> Result<()> {
+    async fn pop(&mut self, session: &mut Session, mut batch: Batch, verdicts: &[Verdict]) -> Result<()> {
         let popped = match self.protocol {
             Protocol::Pop => self.pop_by_remoting(session, &batch, verdicts.len()).await?,
             _ => {
                 self.received_with[batch.topic] = Some(self.filter);
-                self.pop_by_grpc(session, &batch, verdicts.len()).await?
+                let popped = self.pop_by_grpc(session, &batch, verdicts.len()).await?;
+                // The broker has chosen the order of the new consumer group from the topic's type.
+                if self.creates_group {
+                    batch.is_orderly =
+                        group_config(session, self.group).await?["consumeMessageOrderly"] == true;
+                }
+                popped
             }
         };
         let Some(popped) = popped else {
