@@ -74,7 +74,13 @@ mod tests {
     fn package(name: &str, dependencies: &[&str], dev_dependencies: &[&str]) -> Package {
         let owned = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
         let (dependencies, dev_dependencies) = (owned(dependencies), owned(dev_dependencies));
-        Package { name: name.to_owned(), dependencies, dev_dependencies, roots: Vec::new() }
+        Package {
+            name: name.to_owned(),
+            dependencies,
+            dev_dependencies,
+            roots: Vec::new(),
+            untested_roots: Vec::new(),
+        }
     }
 
     const RULES: [CrateRule<'_>; 3] = [

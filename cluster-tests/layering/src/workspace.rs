@@ -17,6 +17,8 @@ pub struct Package {
     pub dev_dependencies: Vec<String>,
     /// The root files of the crate's library and binaries, relative to the workspace.
     pub roots: Vec<PathBuf>,
+    /// The roots whose tests Cargo does not run, because their target has `test = false`.
+    pub untested_roots: Vec<PathBuf>,
 }
 
 /// Returns all crates of the workspace in this folder.
@@ -42,9 +44,12 @@ fn parse_package(package: &Value, workspace: &Path) -> anyhow::Result<Package> {
         dependencies.into_iter().map(|dependency| dependency_name(dependency, workspace)).collect()
     };
     let mut roots = Vec::new();
+    let mut untested_roots = Vec::new();
     for target in list_value(&package["targets"])? {
         if list_value(&target["kind"])?.iter().any(|kind| kind == "lib" || kind == "bin") {
-            roots.push(Path::new(string_value(&target["src_path"])?).strip_prefix(workspace)?.to_owned());
+            let root = Path::new(string_value(&target["src_path"])?).strip_prefix(workspace)?;
+            roots.push(root.to_owned());
+            untested_roots.extend((target["test"] == false).then(|| root.to_owned()));
         }
     }
     Ok(Package {
@@ -52,6 +57,7 @@ fn parse_package(package: &Value, workspace: &Path) -> anyhow::Result<Package> {
         dependencies: names(production)?,
         dev_dependencies: names(dev)?,
         roots,
+        untested_roots,
     })
 }
 

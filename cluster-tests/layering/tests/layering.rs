@@ -271,3 +271,47 @@ fn only_raft_crate_uses_openraft() {
         .collect();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
+
+#[test]
+fn no_test_is_in_a_target_that_cargo_does_not_test() {
+    let untested = all_packages()
+        .into_iter()
+        .map(|package| Package { roots: package.untested_roots.clone(), ..package });
+    let trees: Vec<_> = untested.flat_map(|package| module_trees(&package)).collect();
+    assert!(!trees.is_empty(), "Cargo names the targets without tests differently");
+    for (file, _) in trees.iter().flat_map(|tree| tree.file_dependencies().into_keys()) {
+        let source = std::fs::read_to_string(workspace_dir().join(&file)).expect("a file of the crate");
+        let has_tests = ["#[cfg(test)]", "#[test]", "#[tokio::test"].iter().any(|mark| source.contains(mark));
+        assert!(!has_tests, "the tests of {} never run: remove `test = false`", file.display());
+    }
+}
+
+/// Returns the Rust files below a folder.
+fn rust_files(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).expect("a folder of the workspace");
+    let paths = entries.map(|entry| entry.expect("a readable folder").path());
+    let files = paths.flat_map(|path| match path.is_dir() {
+        true if path.ends_with("target") || path.ends_with("node_modules") => Vec::new(),
+        true => rust_files(&path),
+        false => vec![path],
+    });
+    files.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
+}
+
+#[test]
+fn every_ignored_test_is_run_by_a_command_or_is_a_tool() {
+    // `scripts/check/upgrade` runs the tests with the first reason. The others write files, or take their input from a variable.
+    let reasons = ["needs a released binary", "writes ", "replaces ", "runs ", "a measurement"];
+    let workspace = workspace_dir();
+    let folders = ["client", "cluster-tests", "crates", "raft", "src", "store"];
+    for file in folders.iter().flat_map(|folder| rust_files(&workspace.join(folder))) {
+        let is_simulation = file.starts_with(workspace.join("cluster-tests/sim/tests/simulations"));
+        let source = std::fs::read_to_string(&file).expect("a file of the workspace");
+        for attribute in source.lines().filter_map(|line| line.trim().strip_prefix("#[ignore")) {
+            let reason = attribute.trim_start_matches([' ', '=', '"']);
+            let is_known = reasons.iter().any(|known| reason.starts_with(known));
+            let is_long = is_simulation && reason.starts_with("second tier");
+            assert!(is_known || is_long, "no command runs an ignored test of {}: {reason}", file.display());
+        }
+    }
+}
