@@ -17,7 +17,7 @@ jobs:
           fetch-depth: 0
       # This installs the toolchain of rust-toolchain.toml, whose version is a part of the cache's key.
       - run: rustup toolchain install
-      # The cache holds compiled dependencies, cargo-deny and cargo-nextest.
+      # The cache holds compiled dependencies and cargo-deny.
       - uses: Swatinem/rust-cache@v2
       # The examples need these versions. The runner has Maven.
       - uses: actions/setup-java@v5
@@ -30,7 +30,7 @@ jobs:
           go-version-file: examples/go/go.mod
           cache-dependency-path: examples/go/go.sum
       - run: sudo apt-get update && sudo apt-get install --yes gcc python3-venv shellcheck
-      - run: cargo install --locked cargo-deny@0.19.0 cargo-nextest@0.9.132
+      - run: cargo install --locked cargo-deny@0.19.0
       - run: GOBIN=$HOME/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
       # Tests of full disks need mount namespaces, which Ubuntu refuses to users by default.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
@@ -41,4 +41,4 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v6
-      - run: cargo test --workspace
+      - run: scripts/test

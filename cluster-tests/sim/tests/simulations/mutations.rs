@@ -20,6 +20,7 @@ macro_rules! mutation_tests {
         };
         $(
             #[test]
+            #[ignore = "second tier"]
             $(#[$attribute])*
             fn $test() {
                 assert_caught(Mutation::$mutation);

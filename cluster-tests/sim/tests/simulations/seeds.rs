@@ -6,10 +6,11 @@ use crate::processes::{run_simulator, start_simulator};
 
 /// Defines one test for each run, from its seed, its kinds of faults and further flags of `raftmq-sim one`.
 macro_rules! runs {
-    ($($test:ident: $seed:literal, [$($kind:ident),+], $flags:expr;)*) => {
+    ($($(#[$attribute:meta])* $test:ident: $seed:literal, [$($kind:ident),+], $flags:expr;)*) => {
         const TESTED_KINDS: &[FaultKind] = &[$($(FaultKind::$kind,)+)*];
         $(
             #[test]
+            $(#[$attribute])*
             fn $test() {
                 assert_promises_are_kept($seed, &[$(FaultKind::$kind),+], $flags);
             }
@@ -54,12 +55,16 @@ runs! {
     a_wrong_clock_delivers_nothing_early: 1, [HoursOff], "--seconds 10";
 
     group_frees_disks_that_messages_have_filled_2: 2, [ManyMessages], "";
+    #[ignore = "second tier"]
     group_frees_disks_that_messages_have_filled_3: 3, [ManyMessages], "";
+    #[ignore = "second tier"]
     group_frees_disks_that_messages_have_filled_4: 4, [ManyMessages], "";
+    #[ignore = "second tier"]
     group_frees_disks_that_messages_have_filled_5: 5, [ManyMessages], "";
     group_frees_blocks_of_deleted_queues: 2, [ManyQueues], "";
     group_frees_inodes_of_deleted_queues: 3, [FewInodes], "";
     far_clock_ends_nothing_early_5: 5, [FarClock], "";
+    #[ignore = "second tier"]
     far_clock_ends_nothing_early_6: 6, [FarClock], "";
     long_delays_are_kept_without_their_segments: 1, [LongDelays], "";
     leader_with_the_largest_disk_leaves_its_followers_the_space_to_carry: 900_015, [ManyMessages], "";

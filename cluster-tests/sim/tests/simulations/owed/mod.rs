@@ -55,16 +55,19 @@ fn first_sequences_agree_with_the_model_and_use_every_operation() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn second_part_of_the_sequences_agrees_with_the_model() {
     run_seeds(PART_SEEDS..2 * PART_SEEDS);
 }
 
 #[test]
+#[ignore = "second tier"]
 fn third_part_of_the_sequences_agrees_with_the_model() {
     run_seeds(2 * PART_SEEDS..3 * PART_SEEDS);
 }
 
 #[test]
+#[ignore = "second tier"]
 fn last_part_of_the_sequences_agrees_with_the_model() {
     run_seeds(3 * PART_SEEDS..FIXED_SEEDS);
 }
