@@ -19,7 +19,8 @@ impl Ord for SortedName {
             Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(byte) => (*byte, 0),
             Some(byte) => (b'%', *byte),
         };
-        let (own, other) = (self.0.as_bytes(), other.0.as_bytes());
+        let own = self.0.as_bytes();
+        let other = other.0.as_bytes();
         let common = own.iter().zip(other).take_while(|(own, other)| own == other).count();
         rank(own.get(common)).cmp(&rank(other.get(common)))
     }

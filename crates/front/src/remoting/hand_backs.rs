@@ -49,7 +49,8 @@ impl Keeper {
     /// Logs why a held request is given up, as its client does not tell.
     pub(super) fn log_failure(self, context: &GroupContext, channel: &Channel, refusal: &Refusal) {
         let Refusal { code, remark, .. } = refusal;
-        let (peer, now_ms) = (channel.peer, context.process.uptime_ms());
+        let peer = channel.peer;
+        let now_ms = context.process.uptime_ms();
         let sender = format!("{self:?} {}", peer.ip());
         let Some(before) = context.refusal_log.record(&sender, *code, now_ms) else { return };
         match self {

@@ -56,7 +56,8 @@ fn check(folder: &Folder, dir: &str, ports: &PortBlock, change: &Value) {
     let other_ports = PortBlock::reserve().unwrap();
     let first = other_ports.addr(PortKind::Client).port();
     let range = format!("{first}-{}", first + 4);
-    let (addresses, raft) = (address_flags(ports), ports.addr(PortKind::Raft));
+    let addresses = address_flags(ports);
+    let raft = ports.addr(PortKind::Raft);
     let guard = ProcessGroupGuard::new().unwrap();
     let broker =
         format!("broker --dir {dir} {NODE_FLAGS} {addresses} --peers 1={raft} --group-ports {range}");

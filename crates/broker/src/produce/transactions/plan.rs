@@ -332,7 +332,8 @@ impl PlanBuilder<'_> {
                     continue;
                 }
                 pending.begin_check(offset, retry_at);
-                let (checks, turn) = (half.checks + 1, half.next_turn());
+                let checks = half.checks + 1;
+                let turn = half.next_turn();
                 self.plan.due_checks.push(DueCheck { group, checks, turn, queue_offset: offset });
             }
         }

@@ -33,7 +33,8 @@ impl DiskSample {
     /// Returns `None` if the member has not measured its disk yet. A follower knows all that this needs.
     pub(super) fn take(replica: &Replica, settings: &RetentionSettings, pending_bytes: u64) -> Option<Self> {
         let own = *replica.group().disks().first()?;
-        let (store, archive) = (replica.store(), replica.archive());
+        let store = replica.store();
+        let archive = replica.archive();
         let start = store.min_physical_offset();
         let waits_for_archive =
             archive.is_expected() && !settings.deletes_unarchived && archive.catalog().end() <= start;

@@ -182,7 +182,8 @@ async fn send_back_beyond_a_share_is_held_without_delaying_other_requests() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn send_back_is_dropped_by_an_overloaded_or_stopping_broker() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), BlockedSyncDisk::default());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = BlockedSyncDisk::default();
     let (broker, group) = disk.start_broker(dir.path()).await;
     let request = store_first_retry(&broker).await;
 

@@ -86,7 +86,8 @@ mod tests {
         let registry = clients::ClientRegistry::new(&raftmq_broker::Limits::default());
         let endings = (0..=0x100).filter_map(char::from_u32).map(String::from).chain([String::new()]);
         for (connection, ending) in (1..).zip(endings) {
-            let (id, connection) = (format!("a{ending}").into(), OpenConnection(connection).into());
+            let id = format!("a{ending}").into();
+            let connection = OpenConnection(connection).into();
             let client = clients::Client { id, connection, language: "JAVA", version: 493 };
             for group in ["g", "g%", "g-", "g|", "g0"] {
                 registry.register_producer(group, &client, 0).unwrap();

@@ -93,7 +93,8 @@ impl LocalMember {
 
     /// Commits a transaction that was given up. Returns `None` if the caller has to send a copy of its message instead.
     pub(super) async fn commit_given_up(&self, resend: &ResendMessage) -> Result<Option<Sent>, Problem> {
-        let (queue, offset) = (resend.queue, resend.offset);
+        let queue = resend.queue;
+        let offset = resend.offset;
         let read = move |member: &Self| {
             let given_up = QueueReader::new(member.broker().replica(), TRANS_CHECK_MAX_TIME_TOPIC, queue);
             given_up.message_at(offset).map_err(unreadable)
