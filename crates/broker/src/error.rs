@@ -4,7 +4,7 @@ use raftmq_archive::{BucketError, ReadError};
 use raftmq_message::child::LITE_NAME_RULE;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, NameError};
 use raftmq_raft::{ChangeError, MissingFeatureLevel, ProposeError};
-use raftmq_store::UnreadableReason;
+use raftmq_store::{StoreError, UnreadableReason};
 
 use crate::consume::filter::FilterError;
 use crate::metadata::{AttributeError, MetadataError};
@@ -434,6 +434,12 @@ impl From<UnreadableReason> for Error {
 impl From<ReadError> for Error {
     fn from(error: ReadError) -> Self {
         NotServing::Corrupt(error.to_string()).into()
+    }
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error.to_string())
     }
 }
 

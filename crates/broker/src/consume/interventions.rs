@@ -3,7 +3,6 @@
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::{dlq_topic, retry_topic};
-use raftmq_store::StoreError;
 
 use crate::clients::{Audience, ConsumeType};
 use crate::consume::deploy::Gate;
@@ -48,10 +47,6 @@ pub struct Intervention<'a> {
     pub(crate) audience: Option<Audience>,
 }
 
-fn unreadable(error: StoreError) -> Error {
-    Error::Store(error.to_string())
-}
-
 fn refusal<T>(action: &str, reason: &str) -> Result<T, Error> {
     Err(Error::ChangeRejected(format!("cannot {action}, because {reason}")))
 }
@@ -93,7 +88,7 @@ impl Intervention<'_> {
         const ACTION: &str = "skip the message";
         let Self { replica, group, .. } = *self;
         self.check_not_broadcasting(ACTION)?;
-        if let Some((queue, offset, terms)) = lease_of(replica, group, message).map_err(unreadable)? {
+        if let Some((queue, offset, terms)) = lease_of(replica, group, message)? {
             return Ok(Skip::Lease(queue, Receipt { offset, popped_ms: terms.popped_ms }));
         }
         let not_in_flight = || {
@@ -114,7 +109,7 @@ impl Intervention<'_> {
         }
         let committed = self.offsets.get(group, &queue.topic, queue.queue_id);
         let next = match light_backlog(replica, group, &queue.topic) {
-            Some(backlog) => backlog.map_err(unreadable)?.next.max(committed.unwrap_or(0)),
+            Some(backlog) => backlog?.next.max(committed.unwrap_or(0)),
             None => Backlog::new(replica, group, &queue.topic, queue.queue_id, committed).next,
         };
         if offset < next {
@@ -148,7 +143,7 @@ impl Intervention<'_> {
         let is_read = addressee(message) == Some(group)
             || message.topic() == dlq_topic(group)
             || match is_bound(replica, group, message.topic()) {
-                true => lite_place(replica, group, message).map_err(unreadable)?.is_some(),
+                true => lite_place(replica, group, message)?.is_some(),
                 false => self.place_of(message)?.is_some(),
             };
         if !is_read {
@@ -205,7 +200,7 @@ impl Intervention<'_> {
         for name in light_queues_of(message) {
             let Some(committed) = self.offsets.get(group, name, 0) else { continue };
             let Some(backlog) = light_backlog(replica, group, name) else { continue };
-            match backlog.and_then(|backlog| backlog.child.offset_of(message)).map_err(unreadable)? {
+            match backlog.and_then(|backlog| backlog.child.offset_of(message))? {
                 Some(offset) if offset >= committed => {
                     return Ok(Some((PopQueue::new(group, name, 0), offset)));
                 }
@@ -222,7 +217,7 @@ impl Intervention<'_> {
         let reader = QueueReader::new(self.replica, &queue.topic, queue.queue_id);
         let end = end.min(next.saturating_add(PASSED_MESSAGES_MAX));
         for offset in next..end {
-            let slice = reader.unexpired_message(offset).map_err(unreadable)?;
+            let slice = reader.unexpired_message(offset)?;
             let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
             if !record.is_some_and(|record| self.is_for_others(&record)) {
                 return Ok(offset);

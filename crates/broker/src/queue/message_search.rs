@@ -150,7 +150,7 @@ impl MessageSearch {
         max: usize,
     ) -> Result<Vec<u64>, Error> {
         let hits = self.index.query_with_repair(self.replica.store(), (topic, &query.key), stored_ms, max);
-        hits.map_err(|error| Error::Store(error.to_string()))
+        hits.map_err(Error::from)
     }
 
     /// Like [`Self::find`], but only wanted messages count towards the query's maximum.
@@ -229,7 +229,7 @@ impl MessageSearch {
     }
 
     fn indexed_record(&self, physical_offset: u64) -> Result<Option<LogSlice>, Error> {
-        self.replica.store().indexed_record(physical_offset).map_err(|error| Error::Store(error.to_string()))
+        self.replica.store().indexed_record(physical_offset).map_err(Error::from)
     }
 
     /// Returns the newest messages whose tag equals `query.key`, in log order. Reads at most [`QUERY_QUEUE_UNITS_MAX`]
@@ -266,13 +266,12 @@ impl MessageSearch {
         let Some(queue) = store.queue(&query.topic, queue_id) else { return Ok(()) };
         let code = hash::tags_code(&query.key);
         let full = found.len() + query.max;
-        let store_error = |error: StoreError| Error::Store(error.to_string());
         let newest = queue.offset_by_time(query.stored_ms.1, Boundary::Upper, |unit| store_time(store, unit));
-        let mut end = queue.max_offset().min(newest.map_err(store_error)? + 1);
+        let mut end = queue.max_offset().min(newest? + 1);
         let lowest = queue.min_offset().max(end.saturating_sub(units_max));
         while end > lowest && found.len() < full {
             let from = lowest.max(end.saturating_sub(UNITS_PER_READ));
-            let units = queue.try_read(from, (end - from) as usize).map_err(store_error)?;
+            let units = queue.try_read(from, (end - from) as usize)?;
             for unit in units.iter().rev().filter(|unit| unit.tags_code == code) {
                 if records_max == 0 {
                     return Ok(());

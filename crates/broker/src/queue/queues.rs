@@ -90,7 +90,7 @@ impl QueueLookup {
         boundary: Boundary,
     ) -> Result<u64, Error> {
         let found = self.reader(topic, queue_id).offset_at_time(timestamp_ms, boundary);
-        found.map_err(|error| Error::Store(error.to_string()))
+        found.map_err(Error::from)
     }
 
     /// Returns the record at a physical offset, or `None` if no record starts there.

@@ -210,7 +210,7 @@ impl Retention {
     pub async fn delete_expired_queue_files(&self) -> Result<(), Error> {
         let replica = self.replica.clone();
         let cleaned = self.threads.run(move || replica.store().remove_expired_queue_files()).await;
-        cleaned.unwrap_or(Ok(())).map_err(|error| Error::Store(error.to_string()))
+        cleaned.unwrap_or(Ok(())).map_err(Error::from)
     }
 
     /// Counts the messages of `topics` that these settings would let expire. `topic` replaces the topic of its
@@ -227,8 +227,7 @@ impl Retention {
         let is_deletion_time = settings.is_deletion_hour(rules.time.now_ms());
         let proposed = self.survey(Rules { settings, is_deletion_time, ..rules.clone() }, open);
         let proposed = Survey { proposed_topic: topic, ..proposed };
-        preview::compare(&self.survey(rules, open), &proposed, topics)
-            .map_err(|error| Error::Store(error.to_string()))
+        preview::compare(&self.survey(rules, open), &proposed, topics).map_err(Error::from)
     }
 
     /// Scans periodically until the task is aborted.

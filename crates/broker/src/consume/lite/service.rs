@@ -210,7 +210,7 @@ impl LiteService {
         read: impl FnOnce(&Replica) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Error> {
         let replica = self.replica.clone();
-        self.retries.on_thread(move |_| read(&replica).map_err(|error| Error::Store(error.to_string()))).await
+        self.retries.on_thread(move |_| read(&replica).map_err(Error::from)).await
     }
 }
 

@@ -218,9 +218,7 @@ impl Retries {
         for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {
             let end = store.queue(SCHEDULE_TOPIC, queue_id).map_or(0, |queue| queue.max_offset());
             for offset in (state.delay.next_offset_of_level(queue_id + 1)..end).take(COUNTED_PER_LEVEL_MAX) {
-                let slice = QueueReader::new(&self.replica, SCHEDULE_TOPIC, queue_id)
-                    .message_at(offset)
-                    .map_err(|error| Error::Store(error.to_string()))?;
+                let slice = QueueReader::new(&self.replica, SCHEDULE_TOPIC, queue_id).message_at(offset)?;
                 count += u64::from(slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_own)));
             }
         }

@@ -68,7 +68,7 @@ impl Redelivery {
                 retries.read_max(&queue, offsets.first().copied().unwrap_or(0), MESSAGES_PER_ENTRY_MAX);
             let mut result = Self::default();
             for offset in offsets.into_iter().take(count) {
-                let slice = reader.message_at(offset).map_err(|error| Error::Store(error.to_string()))?;
+                let slice = reader.message_at(offset)?;
                 let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
                 let choice = record.as_ref().map_or(Choice::Drop, |record| choose(retries, replica, record));
                 let is_done = !matches!(choice, Choice::Keep);

@@ -160,8 +160,7 @@ impl Retries {
         offset: u64,
         read: impl FnOnce(&RecordView<'_>) -> Option<T>,
     ) -> Result<Option<T>, Error> {
-        let slice =
-            self.reader(queue).unexpired_message(offset).map_err(|error| Error::Store(error.to_string()))?;
+        let slice = self.reader(queue).unexpired_message(offset)?;
         let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
         Ok(record.filter(|record| addressee(record) == Some(&queue.group)).as_ref().and_then(read))
     }

@@ -8,7 +8,6 @@ use std::ops::Range;
 
 use raftmq_message::RecordView;
 use raftmq_raft::{Change, Purpose};
-use raftmq_store::StoreError;
 
 use super::parts::StewardParts;
 use super::release::Takers;
@@ -70,12 +69,11 @@ fn find_owed(
 ) -> Result<(Vec<u64>, u64), Error> {
     let state = retries.replica.state();
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
-    let unreadable = |error: StoreError| Error::Store(error.to_string());
     let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
     let family = state.lanes.family_of(&queue.group);
     let own_end = match family.as_ref().and_then(|family| family.end_of(&queue.group)) {
         _ if is_retry => unread.end,
-        Some(end) => reader.offset_from(end).map_err(unreadable)?.min(unread.end),
+        Some(end) => reader.offset_from(end)?.min(unread.end),
         None => unread.start,
     };
     // A message that no known filter matches is passed for good, so the filters of the base group have to be known first.
@@ -94,7 +92,7 @@ fn find_owed(
         own_end.min(unread.start + retries.read_max(queue, unread.start, MESSAGES_PER_ENTRY_MAX) as u64);
     let mut owed = Vec::new();
     for offset in unread.start..end {
-        let slice = reader.unexpired_message(offset).map_err(unreadable)?;
+        let slice = reader.unexpired_message(offset)?;
         owed.extend(
             slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_owed)).then_some(offset),
         );

@@ -63,7 +63,7 @@ impl<C: Connection> StewardParts<'_, C> {
             }
             Ok(replica.store().dispatched_physical_offset() >= physical_offset)
         };
-        self.replica.read(read).await?.map_err(|error: StoreError| Error::Store(error.to_string()))
+        self.replica.read(read).await?.map_err(|error: StoreError| error.into())
     }
 
     /// Gives a consumer group an offset in each queue of a topic in which it has none. `start` may block on the disk.

@@ -6,7 +6,7 @@ use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::timer::read_due_ms;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC};
-use raftmq_store::{LogSlice, StoreError};
+use raftmq_store::LogSlice;
 
 use crate::error::Error;
 use crate::limits::PULL_BYTES_MAX;
@@ -36,17 +36,16 @@ impl WaitingMessages {
                  delay levels and timers",
             ));
         }
-        let unreadable = |error: StoreError| Error::Store(error.to_string());
         let queue = QueueReader::new(replica, topic, queue_id);
         let mut found = Self { records: Vec::new(), next_offset: offsets.end };
         let mut bytes = 0;
         for (examined, place) in queue.places(offsets).enumerate() {
-            let offset = place.map_err(unreadable)?.offset;
+            let offset = place?.offset;
             if examined == EXAMINED_MESSAGES_MAX || bytes >= PULL_BYTES_MAX {
                 found.next_offset = offset;
                 break;
             }
-            let Some(slice) = queue.message_at(offset).map_err(unreadable)? else { continue };
+            let Some(slice) = queue.message_at(offset)? else { continue };
             if RecordView::parse(&slice).is_ok_and(|record| still_waits(replica.state(), &record)) {
                 bytes += slice.len();
                 found.records.push(slice);

@@ -99,7 +99,7 @@ impl SendEncoder {
         // If the unreadable data is being repaired from other members, return an error that lets the producer retry.
         found.map_err(|error| match store.is_being_repaired(&error) {
             true => NotServing::Corrupt(error.to_string()).into(),
-            false => Error::Store(error.to_string()),
+            false => error.into(),
         })
     }
 
