@@ -205,6 +205,12 @@ impl Admin {
         self.send_to_leaders(Command::request(request::DELETE_SUBSCRIPTIONGROUP, header.to_ext())).await
     }
 
+    /// Returns a topic's settings on each broker that has the topic.
+    pub async fn topic_configs(&self, topic: &str) -> Result<Vec<TopicConfig>, ClientError> {
+        let header = TopicHeader { topic: topic.to_owned() };
+        self.query_leaders(request::GET_TOPIC_CONFIG, header.to_ext(), Some(topic)).await
+    }
+
     /// Returns the min and max offset of each queue, and the store time of its last message.
     pub async fn topic_stats(&self, topic: &str) -> Result<TopicStatsTable, ClientError> {
         let header = TopicHeader { topic: topic.to_owned() };

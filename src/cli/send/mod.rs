@@ -15,8 +15,10 @@ use futures_util::stream::FuturesOrdered;
 use raftmq_api::text::{counted, one_line, quoted, safe_json};
 use raftmq_api::time::parse_duration;
 use raftmq_api::{Problem, ProblemKind};
+use raftmq_broker::state::{MESSAGE_TYPE, MessageType};
 use raftmq_client::{
-    BODY_BYTES_MAX, ClientError, Message, MessageQueue, Producer, Routed, SendError, SendOutcome, SendResult,
+    Admin, BODY_BYTES_MAX, ClientError, Message, MessageQueue, Producer, Routed, SendError, SendOutcome,
+    SendResult, TopicConfig,
 };
 use raftmq_message::child::{LITE_NAME_RULE, is_lite_name};
 use raftmq_message::hash::java_hash;
@@ -86,6 +88,9 @@ pub(crate) struct SendArgs {
     /// The route stays the same for all messages, so that a sharding key keeps its queue.
     #[arg(skip)]
     sharding_route: OnceCell<Routed>,
+    /// Set once the topic is known to take lite topics, or once the brokers have declined to tell.
+    #[arg(skip)]
+    parent_check: OnceCell<()>,
 }
 
 fn parse_queue(text: &str) -> Result<(String, u16), &'static str> {
@@ -120,7 +125,28 @@ impl SendArgs {
         Ok(Some((broker.to_owned(), given.unwrap_or(id.try_into()?))))
     }
 
+    /// Fails if the topic is known not to be a parent. A broker would store the message, but in no lite topic.
+    async fn check_parent(&self, producer: &Producer) -> Result<(), Problem> {
+        let is_parent = |config: &TopicConfig| {
+            config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Lite.name())
+        };
+        let reason = match Admin::new(producer.client().clone()).topic_configs(&self.topic).await {
+            Ok(configs) if !configs.iter().all(is_parent) => "is no parent of lite topics",
+            Err(ClientError::NoRoute { .. }) => "is unknown to the name servers",
+            // A user that may only send cannot read the topic's settings.
+            _ => return Ok(()),
+        };
+        let topic = quoted(&self.topic);
+        Err(ProblemKind::Refused.with(format!(
+            "the message is not stored, because the topic {topic} {reason}: send to a topic that was created \
+             with `raftmq topic create NAME --type lite`"
+        )))
+    }
+
     async fn send(&self, producer: &Producer, message: Message) -> anyhow::Result<Stored> {
+        if message.property(names::LITE_TOPIC).is_some() {
+            self.parent_check.get_or_try_init(|| Box::pin(self.check_parent(producer))).await?;
+        }
         let sent = match self.queue_of(producer, &message).await? {
             Some((broker_name, id)) => {
                 producer

@@ -113,6 +113,8 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     shop.run("group create idle --attribute lite.bind.topic=Chats");
     assert_refused(&shop, "group create wrong --attribute lite.sub.model=Mine", "Exclusive");
     assert_refused(&shop, "message send Chats hi --lite-topic a.b", "ASCII letters");
+    assert_refused(&shop, "message send Jobs hi --lite-topic ann", "is no parent");
+    assert_refused(&shop, "message send Chast hi --lite-topic ann", "is unknown to the name servers");
     for name in ["ann", "bob", "ann"] {
         shop.expect(&format!("message send Chats hi --lite-topic {name}"), "broker-a/0");
     }
