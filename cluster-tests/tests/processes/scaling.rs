@@ -628,7 +628,10 @@ fn retirement_waits_for_lite_topics_whose_clients_are_offline() {
     // A consumer group that reads all lite topics does not stand in for their subscribers.
     cluster.succeed(1, "offset reset audit Chats --to last --yes");
     let plan = cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
-    assert!(plan.contains("has read each lite topic") && plan.contains("A light queue that no"), "{plan}");
+    assert!(
+        plan.contains("has read each lite topic") && plan.contains("has read each light queue"),
+        "{plan}"
+    );
     let wait_for = |group: &str, name: &str| {
         let reason = format!("{group} to read the lite topic {name} of Chats on broker-b");
         wait_until(&reason, || cluster.succeed(2, "cluster layout").contains(&reason));
@@ -641,6 +644,26 @@ fn retirement_waits_for_lite_topics_whose_clients_are_offline() {
     cluster.succeed(1, "topic delete Chats --broker broker-b --yes");
     assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
     assert_eq!(cluster.json(1, "topic show Chats")["message_type"], "LITE");
+}
+
+#[test]
+fn retirement_waits_for_light_queues_that_nobody_has_begun() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    for command in [
+        "cluster add-broker broker-b --yes",
+        "topic create Home --broker broker-b",
+        "send Home on --property INNER_MULTI_DISPATCH=%LMQ%kitchen,%LMQ%lamp",
+        "cluster retire-broker broker-b --yes --detach",
+    ] {
+        cluster.succeed(1, command);
+    }
+    for name in ["%LMQ%kitchen", "%LMQ%lamp"] {
+        let reason = format!("to read the light queue {name} on broker-b");
+        wait_until(&reason, || cluster.succeed(2, "cluster layout").contains(&reason));
+        cluster.succeed(1, &format!("topic delete {name} --broker broker-b --yes"));
+    }
+    assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
 }
 
 #[test]

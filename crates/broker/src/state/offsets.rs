@@ -122,7 +122,7 @@ impl Offsets {
     }
 
     /// Calls `visit` with each group and topic, and the committed offsets by queue id. It works on a copy, so commits do not wait.
-    pub(crate) fn for_each_topic(&self, mut visit: impl FnMut(&str, &str, &BTreeMap<u32, u64>)) {
+    pub fn for_each_topic(&self, mut visit: impl FnMut(&str, &str, &BTreeMap<u32, u64>)) {
         let committed = self.committed.read().clone();
         committed.by_topic().for_each(|(group, topic, offsets)| visit(group, topic, offsets));
     }

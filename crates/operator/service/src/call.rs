@@ -374,6 +374,9 @@ pub(crate) struct Remains {
     pub(crate) has_lite_topics: bool,
     #[serde(default)]
     pub(crate) has_light_queues: bool,
+    /// A light queue with messages that no consumer group has begun to read.
+    #[serde(default)]
+    pub(crate) unread_light_queue: Option<String>,
     /// The stored messages of transactions that were given up, including those that were committed or rolled back later.
     #[serde(default)]
     pub(crate) given_up_transactions: u64,

@@ -75,12 +75,14 @@ impl LocalMember {
         // A lite topic that a consumer begins meanwhile shows as a lag too.
         let subscribers = self.subscribing_groups();
         let unread = self.unread_lite_topic(&subscribers).map_err(unreadable)?;
+        let unread_light_queue = self.unread_light_queue().map_err(unreadable)?;
         let groups = self.group_names().into_iter().filter_map(|name| self.existing_group(&name).ok());
         let summaries: Vec<_> = groups.map(|group| self.group_summary(&group)).collect::<Result<_, _>>()?;
         let oldest = summaries.into_iter().filter(|group| group.lag > 0).max_by_key(|group| group.lag_ms);
         let has_transactions = !transactions.items.is_empty();
         let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
-        let is_nearly_empty = !has_old_lag && !has_transactions && unread.is_none();
+        let is_nearly_empty =
+            !has_old_lag && !has_transactions && unread.is_none() && unread_light_queue.is_none();
         let unread_lite_topic = unread.filter(|_| oldest.is_none());
         let laggard =
             oldest.map(|group| group.name).or_else(|| Some(unread_lite_topic.as_ref()?.group.clone()));
@@ -96,6 +98,7 @@ impl LocalMember {
             unread_lite_topic,
             has_lite_topics: subscribers.keys().any(|parent| has_children(parent)),
             has_light_queues: has_children(NO_PARENT),
+            unread_light_queue,
             given_up_transactions: given_up.map_or(0, |topic| self.broker().message_count(&topic)),
         })
     }
@@ -127,6 +130,28 @@ impl LocalMember {
                     let name = child.name.clone();
                     return Ok(Some(UnreadLiteTopic { parent: parent.clone(), name, group: group.clone() }));
                 }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds a light queue with messages that no consumer group has begun, as when its device is offline. May block on disk reads.
+    fn unread_light_queue(&self) -> Result<Option<String>, StoreError> {
+        let replica = self.broker().replica();
+        let mut begun = BTreeSet::new();
+        self.state().offsets.for_each_topic(|_, topic, _| begun.extend([topic.to_owned()]));
+        let children = replica.store().children();
+        for child in children.of_parent(NO_PARENT, 0).filter(|child| !begun.contains(&child.name)) {
+            let reader = ChildReader::new(replica, child);
+            let mut next = reader.unexpired_from(0, true)?;
+            // The messages of deleted topics are still listed, and one call passes only some of them.
+            while let later = reader.first_deliverable(next, None)?
+                && later > next
+            {
+                next = later;
+            }
+            if next < reader.offsets().end {
+                return Ok(Some(reader.name().to_owned()));
             }
         }
         Ok(None)

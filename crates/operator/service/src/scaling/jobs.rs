@@ -210,6 +210,9 @@ fn obstacle(broker: &str, remains: Remains) -> Option<Translated> {
     }
     match remains.laggard {
         Some(laggard) => Some(consumption_by(&laggard, broker)),
-        None => remains.has_transactions.then(|| tr_all!("layout-open-transactions-of-see-raftmq", broker)),
+        None if remains.has_transactions => Some(tr_all!("layout-open-transactions-of-see-raftmq", broker)),
+        None => remains
+            .unread_light_queue
+            .map(|name| tr_all!("layout-consumer-to-read-light-queue", name, broker)),
     }
 }

@@ -200,7 +200,7 @@ impl Home<'_> {
             let transactions = counted(given_up_transactions, "transaction");
             plan.notes.push(tr!("layout-given-up-transactions-are-deleted", broker, transactions));
         }
-        plan.notes.extend(has_light_queues.then(|| tr!("layout-light-queues-are-deleted-unread")));
+        plan.notes.extend(has_light_queues.then(|| tr!("layout-change-also-waits-for-light-queues")));
         plan.notes.extend(has_lite_topics.then(|| tr!("layout-change-also-waits-for-lite-topics")));
         plan.notes.push(broadcasters_note());
         if let Some(
