@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::retry_topic;
+use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
 use super::Broker;
@@ -11,8 +12,11 @@ use crate::clients::{Connection, ConsumeType, SubscriptionLookup};
 use crate::consume::deploy::Pace;
 use crate::consume::readers::Protocol;
 use crate::error::Error;
-use crate::queue::reader::QueueReader;
-use crate::state::{SubscriptionGroup, Topic};
+use crate::leader::{Entry, Leadership};
+use crate::produce::send::SendBack;
+use crate::queue::reader::{QueueReader, record_at};
+use crate::replica::Replica;
+use crate::state::{DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, PopQueue, SubscriptionGroup, Topic};
 
 /// A count reads this many messages of a queue to tell whose they are. All further ones count for the lane.
 const LANE_MESSAGES_READ_MAX: usize = 20_000;
@@ -21,6 +25,35 @@ impl<C: Connection> Broker<C> {
     /// Returns the part that keeps consumer groups within their rate limits.
     pub fn pace(&self) -> &Pace {
         &self.gate.pace
+    }
+
+    /// Records that a consumer group is still owed a message that it has failed, while the disks have no room for its retry. The
+    /// record takes a few bytes, and becomes the retry once there is room.
+    ///
+    /// # Errors
+    /// The message is not stored, the consumer group cannot have further deferred messages, or the log refuses the record too.
+    pub async fn defer_failed_message(&self, send_back: &SendBack<'_>) -> Result<(), Error> {
+        let SendBack { group, offset, .. } = *send_back;
+        let leadership = Leadership::current(&self.replica)?;
+        self.replica.check_feature_level(DEPLOYMENT_FEATURE_LEVEL, "a deferred message")?;
+        let state = self.replica.state();
+        let has_retries = state.groups.get(group).is_some_and(|settings| settings.retry_queues > 0);
+        if !has_retries || !state.deferred.has_room(group) {
+            return Err(Error::ChangeRejected(format!("no message of {group} can be deferred")));
+        }
+        let name = group.to_owned();
+        let find = move |replica: &Replica| {
+            let slice = record_at(replica, offset.try_into().ok()?)?;
+            let record = RecordView::parse(&slice).ok()?;
+            let queue = PopQueue::new(&name, record.topic(), record.queue_id().cast_unsigned());
+            Some(DeferredCommand::Add { queue, offsets: vec![record.queue_offset().cast_unsigned()] })
+        };
+        let command = self.replica.read(find).await?.ok_or(Error::MessageNotFound(offset))?;
+        leadership
+            .write(Entry::command::<Deferred>(Purpose::Consumption, &command)?)
+            .in_time()
+            .await
+            .map(drop)
     }
 
     /// Returns the ids of the consumers that have been drained: they get no messages, and have finished those that they had.

@@ -30,8 +30,9 @@ use crate::state::{
     OffsetCommand, OffsetCommit, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
 };
 
-/// Tools send "now" as a time, which is at most this old when it arrives.
-const NOW_AGE_MAX_MS: i64 = 60_000;
+/// mqadmin sends "now" as a time, which it reads a second or two before its request. An older time is one that somebody has
+/// chosen. If a slow tool or a late clock exceeds this limit, the consumer group only keeps its retries.
+const NOW_AGE_MAX_MS: i64 = 10_000;
 
 /// Position to which a group's offsets are reset.
 #[derive(Clone, Copy, Debug)]
@@ -458,7 +459,7 @@ fn dead_letter_of(
     OffsetSkip { queue, offset, .. }: &OffsetSkip,
 ) -> Result<MessageCopy, Error> {
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
-    let slice = reader.message_at(*offset).map_err(|error| Error::Store(error.to_string()))?;
+    let slice = reader.message_at(*offset)?;
     let copy = slice.as_ref().and_then(|slice| {
         let record = RecordView::parse(slice).ok()?;
         let earlier = FailedDelivery::of_retry(&queue.group, &record);

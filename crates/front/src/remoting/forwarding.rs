@@ -106,8 +106,8 @@ impl RequestForwarder {
         self.queue.add(&frames.freeze(), requests);
     }
 
-    /// Refuses all requests except consumer offset queries, because clients misread an error in reply to those as "no offset".
-    /// Returns these queries, which are small, with a new buffer that holds only their frames.
+    /// Refuses all requests except consumer offset queries, because clients misread an error in reply to those as "no offset",
+    /// and kept send-backs. Returns these requests, which are small, with a new buffer that holds only their frames.
     fn refuse_where_allowed(
         &self,
         frames: &[u8],
@@ -117,7 +117,7 @@ impl RequestForwarder {
         let mut kept_frames = BytesMut::new();
         let mut kept = Vec::new();
         for (range, request) in requests {
-            if refusal.is_withheld(request.reply_to.code) {
+            if refusal.is_withheld(request.reply_to.code) || request.kept.is_some() {
                 let start = kept_frames.len();
                 kept_frames.extend_from_slice(&frames[range]);
                 kept.push((start..kept_frames.len(), request));

@@ -11,6 +11,7 @@
 //! | `denied_topics` | the topics that the reader of a light queue must not get |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
+//! | `last_retries` | dead letters of the retries that Java's pop consumer would throw away |
 //! | `lite`, `lite_admin` | pops of lite topics and subscriptions; mqadmin's commands about them |
 //! | `locks` | queue locks |
 //! | `offsets`, `offset_admin` | queue and consumer offsets, and their reset by operators |
@@ -36,6 +37,7 @@ pub(crate) mod group_config;
 pub(crate) mod group_info;
 pub(crate) mod heartbeat;
 pub(crate) mod kv_config;
+mod last_retries;
 pub(crate) mod lite;
 pub(crate) mod lite_admin;
 pub(crate) mod locks;

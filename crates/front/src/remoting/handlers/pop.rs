@@ -25,6 +25,7 @@ use crate::limits::{BATCH_ACK_MESSAGES_MAX, BULK_BYTES_MIN};
 use crate::network::channel::Channel;
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
+use crate::remoting::handlers::last_retries::withhold_last_retries;
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 
 pub(super) fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
@@ -100,7 +101,11 @@ pub(crate) async fn pop(
         ends_with_client: !header.order && child.is_none(),
         ..probe_of(&context, &channel, &command).await?
     };
-    let popped = pop_or_refuse(&context, &channel, receive).await?;
+    let mut popped = pop_or_refuse(&context, &channel, receive).await?;
+    withhold_last_retries(&context, &channel, &header, &mut popped).await;
+    if popped.batches.is_empty() {
+        return Err(Refusal::no_popped_message());
+    }
     let answer =
         Command::response_to(&command, response::SUCCESS).with_ext(response_for(&header, &popped).to_ext());
     write_popped(&context, &channel, &answer, popped, child).await

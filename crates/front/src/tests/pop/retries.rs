@@ -1,6 +1,7 @@
 //! Tests that retries follow their group, count as its lag, and end with it.
 
 use raftmq_broker::consume::owed::Fate;
+use raftmq_broker::consume::resets::OffsetTarget;
 
 use super::*;
 
@@ -232,4 +233,47 @@ async fn last_commit_of_a_consumer_that_pulled_undoes_no_reset() {
     assert!(client.call(commit("2")).await.remark.unwrap().contains("was reset"));
     assert_eq!(bodies(&client.pop(pop_of(1)).await), ["b"]);
     f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_retry_that_java_would_discard_becomes_a_dead_letter() {
+    for (own_retries, is_discarded) in [("1", true), ("2", false), ("-1", false)] {
+        // The messages of these tests were born in 1970.
+        let (f, mut client) = start_with(&["a"]).await;
+        fail_next(&f, &mut client).await;
+        let language = raftmq_remoting::command::language::JAVA;
+        let beat = Command { language, ..heartbeat("c", consumer("G", &[("T", "*", 1)])) };
+        assert_eq!(client.call_for_code(beat).await, response::SUCCESS);
+        client.write([Command::request(request::POP_MESSAGE, pop_of(1).to_ext())]).await;
+        let question = client.next_request().await;
+        let properties = [("maxReconsumeTimes".to_owned(), own_retries.to_owned())].into();
+        let info = raftmq_remoting::body::ConsumerRunningInfo { properties, ..Default::default() };
+        client
+            .reply(&Command::response_to(&question, response::SUCCESS).with_body(info.to_json().unwrap()))
+            .await;
+        let held = client.read_popped().await;
+        if is_discarded {
+            assert!(held.is_empty());
+            f.wait_until(|f| (lag(f, "G"), fate(f, 0)) == (0, Fate::Dead)).await;
+        } else {
+            assert_eq!((bodies(&held), held[0].reconsume_times), (vec!["a"], 1));
+        }
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_by_a_tool_skips_retries_only_with_the_present_time() {
+    for (age_ms, retries) in [(30_000, 1), (0, 0)] {
+        let (f, mut client) = start_with(&["a"]).await;
+        fail_next(&f, &mut client).await;
+        let stored_ms = f.group.clock().now_ms();
+        f.wait_until(|f| f.group.clock().now_ms() > stored_ms).await;
+        let target = OffsetTarget::of_tool(stored_ms + 1, stored_ms + 1 + age_ms);
+        let topic = f.state.topics.get("T").unwrap();
+        let resets = f.broker.context.broker.resets();
+        resets.reset_group_offsets("G", &topic, None, target, true).await.unwrap();
+        assert_eq!(lag(&f, "G"), retries);
+        f.stop().await;
+    }
 }

@@ -244,14 +244,15 @@ fn count_kept(broker: &BrokerServer) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn send_back_of_old_cpp_client_is_stored_after_the_client_has_gone() {
-    let disk = FakeUsageDisk::default();
-    let cluster = TestCluster::start_in_worlds(&[], |_| disk.world()).await;
-    let at = cluster.leader().await;
-    let ((leader, group), (follower, _)) = (&cluster.members[at], &cluster.members[(at + 1) % 3]);
-    let request = store_first_retry(leader).await;
+    let group = SharedGroup::start(Limits::default()).await;
+    let SharedGroup { leader, follower, .. } = &group;
+    let mut client = Client::connect(leader.address).await;
+    let offset = physical_offset(&client.call_ok(by("bob", send("T", "fails"))).await);
+    client.call_ok(by("bob", send_back(offset, 0))).await;
+    wait_until(|| count_retries(leader) == 1).await;
+    let request = by("alice", send_back(offset, 0));
 
-    disk.set_free_bytes(0);
-    wait_until(|| group.check_disk_space().is_err()).await;
+    let claim = account(leader, "alice").claim(Budget::InFlight, Limits::default().bytes_in_flight + 1);
     for broker in [leader, follower] {
         let mut client = Client::connect(broker.address).await;
         let newer = client.call(from_cpp(333, request.clone())).await;
@@ -263,12 +264,43 @@ async fn send_back_of_old_cpp_client_is_stored_after_the_client_has_gone() {
     let permits = leader.context.process.kept_send_backs.clone();
     let _others = permits.acquire_many_owned(KEPT_SEND_BACKS_MAX as u32 - 1).await.unwrap();
     let beyond_limit = Client::connect(leader.address).await.call(from_cpp(63, request)).await;
-    assert!(beyond_limit.remark.unwrap().contains("disk is full"));
+    assert_eq!(beyond_limit.code, response::SERVICE_NOT_AVAILABLE);
 
-    disk.set_free_bytes(1 << 40);
+    drop(claim);
     wait_until(|| count_kept(leader) == KEPT_SEND_BACKS_MAX - 1 && count_kept(follower) == 0).await;
     wait_until(|| count_retries(leader) == 3).await;
-    let missing = Client::connect(follower.address).await.call(from_cpp(63, send_back(1, 0))).await;
-    assert_eq!(missing.code, response::SYSTEM_ERROR, "a permanent error is answered");
+    let missing = by("alice", from_cpp(63, send_back(1, 0)));
+    let answer = Client::connect(follower.address).await.call(missing).await;
+    assert_eq!(answer.code, response::SYSTEM_ERROR, "a permanent error is answered");
+    group.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_message_of_old_cpp_client_is_in_the_log_although_the_disk_is_full() {
+    let disk = FakeUsageDisk::default();
+    let cluster = TestCluster::start_in_worlds(&[], |_| disk.world()).await;
+    let at = cluster.leader().await;
+    let ((leader, group), (follower, _)) = (&cluster.members[at], &cluster.members[(at + 1) % 3]);
+    let mut client = Client::connect(leader.address).await;
+    let first = store_first_retry(leader).await;
+    let second = send_back(physical_offset(&client.call_ok(send("T", "fails too")).await), 0);
+    assert!(leader.context.replica.wait_until_visible().await);
+
+    disk.set_free_bytes(3 << 20);
+    wait_until(|| group.check_disk_space().is_err()).await;
+    for (broker, request) in [(leader, first), (follower, second)] {
+        let mut client = Client::connect(broker.address).await;
+        assert_eq!(client.call(from_cpp(333, request.clone())).await.code, response::SERVICE_NOT_AVAILABLE);
+        client.call_ok(from_cpp(63, request)).await;
+    }
+    wait_until(|| follower.state().deferred.count_of(CONSUMER_GROUP) == 2).await;
+
+    disk.set_free_bytes(1 << 40);
+    let retries = format!("%RETRY%{CONSUMER_GROUP}");
+    let subscriptions = consumer(CONSUMER_GROUP, &[("T", "*", 1), (&retries, "*", 1)]);
+    wait_until(|| group.check_disk_space().is_ok()).await;
+    assert_eq!(client.call_for_code(heartbeat("c", subscriptions)).await, response::SUCCESS);
+    wait_until(|| leader.context.broker.queues().offset_bounds(&retries, 0).1 >= 2).await;
+    wait_until(|| leader.state().deferred.count_of(CONSUMER_GROUP) == 0).await;
     cluster.stop().await;
 }

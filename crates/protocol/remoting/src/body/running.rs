@@ -51,6 +51,21 @@ pub struct RunningSubscriptions {
     pub subscription_set: Vec<SubscriptionData>,
 }
 
+/// The part of an answer to request 307 that contains the consumer's settings.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+pub struct RunningProperties {
+    pub properties: RunningSettings,
+}
+
+/// The settings of a consumer that the broker needs. Java reports each as a text.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RunningSettings {
+    /// Only a push consumer has it, and -1 stands for the default.
+    pub max_reconsume_times: Option<String>,
+}
+
 /// The part of an answer to request 307 that contains the consumer's queues.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
