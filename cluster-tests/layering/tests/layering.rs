@@ -17,26 +17,31 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule { name: "message", may_use: &[], tests_may_use: &[] },
     CrateRule { name: "filter", may_use: &[], tests_may_use: &[] },
     CrateRule { name: "tls", may_use: &["world"], tests_may_use: &[] },
+    CrateRule { name: "features", may_use: &["tls"], tests_may_use: &[] },
     CrateRule { name: "access", may_use: &["message", "world"], tests_may_use: &[] },
     CrateRule { name: "archive", may_use: &["message", "world"], tests_may_use: &[] },
-    CrateRule { name: "store", may_use: &["message", "world"], tests_may_use: &[] },
-    CrateRule { name: "raft", may_use: &["store", "message", "world"], tests_may_use: &["testkit"] },
+    CrateRule { name: "store", may_use: &["message", "world"], tests_may_use: &["features"] },
+    CrateRule {
+        name: "raft",
+        may_use: &["store", "message", "world"],
+        tests_may_use: &["features", "testkit"],
+    },
     CrateRule {
         name: "broker",
         may_use: &["access", "archive", "raft", "store", "filter", "message", "world"],
-        tests_may_use: &["testkit"],
+        tests_may_use: &["features", "testkit"],
     },
     CrateRule { name: "remoting", may_use: &["world"], tests_may_use: &["message"] },
     CrateRule { name: "grpc", may_use: &["message", "world"], tests_may_use: &[] },
     CrateRule {
         name: "front",
         may_use: &["access", "broker", "grpc", "remoting", "raft", "store", "message", "world"],
-        tests_may_use: &["testkit"],
+        tests_may_use: &["features", "testkit"],
     },
     CrateRule {
         name: "client",
         may_use: &["tls", "remoting", "message", "world"],
-        tests_may_use: &["testkit"],
+        tests_may_use: &["features", "testkit"],
     },
     CrateRule { name: "namesrv", may_use: &["access", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule { name: "api", may_use: &["access", "message"], tests_may_use: &[] },
@@ -46,7 +51,7 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         may_use: &[
             "access", "api", "broker", "client", "front", "message", "raft", "remoting", "store", "world",
         ],
-        tests_may_use: &[],
+        tests_may_use: &["features"],
     },
     CrateRule { name: "migrate", may_use: &["access", "remoting", "message", "world"], tests_may_use: &[] },
     CrateRule {
@@ -66,19 +71,19 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
             "access", "service", "api", "web", "tls", "bench", "broker", "client", "front", "grpc",
             "message", "migrate", "namesrv", "raft", "store", "world",
         ],
-        tests_may_use: &[],
+        tests_may_use: &["features"],
     },
     CrateRule {
         name: "sim",
         may_use: &[
             "archive", "src", "api", "checks", "client", "grpc", "message", "remoting", "tls", "world",
         ],
-        tests_may_use: &[],
+        tests_may_use: &["features"],
     },
     CrateRule {
         name: "cluster-tests",
         may_use: &["checks", "client", "grpc", "remoting", "message"],
-        tests_may_use: &["api", "broker", "testkit"],
+        tests_may_use: &["features", "api", "broker", "testkit"],
     },
     CrateRule {
         name: "fuzz-targets",
@@ -305,13 +310,43 @@ fn every_ignored_test_is_run_by_a_command_or_is_a_tool() {
     let workspace = workspace_dir();
     let folders = ["client", "cluster-tests", "crates", "raft", "src", "store"];
     for file in folders.iter().flat_map(|folder| rust_files(&workspace.join(folder))) {
-        let is_simulation = file.starts_with(workspace.join("cluster-tests/sim/tests/simulations"));
+        let has_second_tier = ["cluster-tests/sim/tests/simulations", "cluster-tests/tests/processes/matrix"]
+            .iter()
+            .any(|folder| file.starts_with(workspace.join(folder)));
         let source = std::fs::read_to_string(&file).expect("a file of the workspace");
         for attribute in source.lines().filter_map(|line| line.trim().strip_prefix("#[ignore")) {
             let reason = attribute.trim_start_matches([' ', '=', '"']);
             let is_known = reasons.iter().any(|known| reason.starts_with(known));
-            let is_long = is_simulation && reason.starts_with("second tier");
+            let is_long = has_second_tier && reason.starts_with("second tier");
             assert!(is_known || is_long, "no command runs an ignored test of {}: {reason}", file.display());
         }
+    }
+}
+
+/// Returns each crate that the tests of a selection are built from, with its features.
+fn features_of(selection: &str) -> BTreeSet<String> {
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let output = std::process::Command::new(cargo)
+        .args(["tree", "--offline", "--prefix=none", "--format={p} {f}", selection])
+        .current_dir(workspace_dir())
+        .output()
+        .expect("Cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
+        .collect()
+}
+
+#[test]
+fn tests_of_the_large_crates_share_their_compiled_dependencies() {
+    let of_workspace = features_of("--workspace");
+    for name in ["", "-admin", "-broker", "-cluster-tests", "-front", "-raft", "-sim", "-store"] {
+        let own = features_of(&format!("--package=raftmq{name}"));
+        let differing: Vec<_> = own.difference(&of_workspace).collect();
+        assert!(
+            differing.is_empty(),
+            "give these their other features in cluster-tests/features: {differing:#?}"
+        );
     }
 }

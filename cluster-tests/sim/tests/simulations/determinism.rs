@@ -8,6 +8,7 @@ fn history(seed: u64, flags: &str) -> String {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn same_seed_gives_same_history() {
     let flags = "--kinds powerloss,isolation,delay,clientkill --seconds 3 --leave slowdisks";
     let first = history(1, flags);
@@ -16,6 +17,7 @@ fn same_seed_gives_same_history() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn same_seed_gives_same_history_with_an_archive() {
     let flags = "--kinds archive --episodes randomfaults,lateupload,lostfiles,expiry";
     let first = history(1, flags);
@@ -24,6 +26,7 @@ fn same_seed_gives_same_history_with_an_archive() {
 }
 
 #[test]
+#[ignore = "second tier"]
 fn another_seed_gives_another_history() {
     let events = |seed| {
         let history = history(seed, "--kinds kill --seconds 0 --check oneleader");

@@ -1,6 +1,7 @@
 //! Every operation works with every kind of queue and of message, wherever the message is stored.
 //!
 //! Each test has one node, on which all cells of one place run side by side. A failure lists every cell that has failed.
+//! The first tier runs a [`Sample`] of the cells, and the second tier all of them.
 //!
 //! | module | contents |
 //! |---|---|
@@ -33,13 +34,23 @@ struct Run {
     failures: Vec<String>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sample {
+    /// Each operation meets each kind of queue once, and each kind of message once. The places combine them differently.
+    Pairs,
+    All,
+}
+
 impl Run {
-    fn of(place: Place, is_wanted: impl Fn(Operation) -> bool) -> Self {
+    fn of(place: Place, sample: Sample, is_wanted: impl Fn(Operation) -> bool) -> Self {
+        let messages = Message::value_variants();
         let mut cells = Vec::new();
         for operation in Operation::value_variants().iter().filter(|operation| is_wanted(**operation)) {
             for queue in Kind::value_variants() {
-                let of_message = |message: &Message| Cell::new(*queue, *message, place, *operation);
-                cells.extend(Message::value_variants().iter().map(of_message));
+                let paired =
+                    messages[(*operation as usize + *queue as usize + place as usize) % messages.len()];
+                let sampled = messages.iter().filter(|message| sample == Sample::All || **message == paired);
+                cells.extend(sampled.map(|message| Cell::new(*queue, *message, place, *operation)));
             }
         }
         Self { cells, failures: Vec::new() }
@@ -56,10 +67,10 @@ impl Run {
     }
 }
 
-fn check_all_cells(place: Place) {
+fn check_cells(place: Place, sample: Sample) {
     let mut site = Site::start();
-    let mut live = Run::of(place, |operation| operation != Operation::Restore);
-    let mut restored = Run::of(place, |operation| operation == Operation::Restore);
+    let mut live = Run::of(place, sample, |operation| operation != Operation::Restore);
+    let mut restored = Run::of(place, sample, |operation| operation == Operation::Restore);
     for step in [operations::create, Cell::send, Cell::fail, Cell::begin] {
         live.step(&site, step);
         restored.step(&site, step);
@@ -96,15 +107,33 @@ fn check_all_cells(place: Place) {
 
 #[test]
 fn every_operation_works_on_messages_in_the_log() {
-    check_all_cells(Place::Log);
+    check_cells(Place::Log, Sample::Pairs);
 }
 
 #[test]
 fn every_operation_works_on_carried_messages() {
-    check_all_cells(Place::Carried);
+    check_cells(Place::Carried, Sample::Pairs);
 }
 
 #[test]
 fn every_operation_works_on_archived_messages() {
-    check_all_cells(Place::Archive);
+    check_cells(Place::Archive, Sample::Pairs);
+}
+
+#[test]
+#[ignore = "second tier"]
+fn every_cell_works_in_the_log() {
+    check_cells(Place::Log, Sample::All);
+}
+
+#[test]
+#[ignore = "second tier"]
+fn every_cell_works_when_carried() {
+    check_cells(Place::Carried, Sample::All);
+}
+
+#[test]
+#[ignore = "second tier"]
+fn every_cell_works_when_archived() {
+    check_cells(Place::Archive, Sample::All);
 }

@@ -13,6 +13,8 @@ use raftmq_sim::owed::{ARCHIVE_READS, DEPLOYMENT_SITUATIONS, Sequence};
 /// The fixed seeds are split into parts of this size, so that a test runner can spread them over its processors.
 const PART_SEEDS: u64 = 50;
 const FIXED_SEEDS: u64 = 4 * PART_SEEDS;
+/// The first tier runs this many seeds, and goes on only until they have used every operation.
+const FIRST_TIER_SEEDS: u64 = 10;
 const FIXED_LITE_SEEDS: u64 = 15;
 const FIXED_ARCHIVE_SEEDS: u64 = 16;
 const FIXED_DEPLOYMENT_SEEDS: u64 = 12;
@@ -39,9 +41,8 @@ fn first_sequences_agree_with_the_model_and_use_every_operation() {
         assert!(of_deployments.contains(situation), "no sequence has reached this situation: {situation}");
     }
     used.extend(of_deployments);
-    used.extend(run_seeds(0..PART_SEEDS));
-    // If these sequences miss an operation, those of the other parts may still use it.
-    for seed in PART_SEEDS..FIXED_SEEDS {
+    used.extend(run_seeds(0..FIRST_TIER_SEEDS));
+    for seed in FIRST_TIER_SEEDS..FIXED_SEEDS {
         if coverage::unused_rows(&used).is_empty() {
             break;
         }
@@ -52,6 +53,12 @@ fn first_sequences_agree_with_the_model_and_use_every_operation() {
         unused.is_empty(),
         "{unused:?} need a generator in cluster-tests/sim/src/owed/generators.rs, or a reason"
     );
+}
+
+#[test]
+#[ignore = "second tier"]
+fn first_part_of_the_sequences_agrees_with_the_model() {
+    run_seeds(FIRST_TIER_SEEDS..PART_SEEDS);
 }
 
 #[test]
