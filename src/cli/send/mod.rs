@@ -133,8 +133,15 @@ impl SendArgs {
         let reason = match Admin::new(producer.client().clone()).topic_configs(&self.topic).await {
             Ok(configs) if !configs.iter().all(is_parent) => "is no parent of lite topics",
             Err(ClientError::NoRoute { .. }) => "is unknown to the name servers",
+            Ok(_) => return Ok(()),
             // A user that may only send cannot read the topic's settings.
-            _ => return Ok(()),
+            Err(error) => {
+                let cause = explain(error);
+                note(&format!(
+                    "raftmq: the message enters a lite topic only if the topic is a parent, which cannot be checked: {cause}"
+                ));
+                return Ok(());
+            }
         };
         let topic = quoted(&self.topic);
         Err(ProblemKind::Refused.with(format!(

@@ -81,6 +81,17 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     pub(crate) is_authenticated: AtomicBool,
     /// The bytes of output that were counted towards a rate limit.
     charged_output: AtomicU64,
+    /// What the client has recently told about its consumers that pop.
+    pub(crate) retry_limits: Mutex<Vec<RetryLimit>>,
+}
+
+/// The number of retries after which a client gives up the messages of a consumer group.
+pub(crate) struct RetryLimit {
+    pub(crate) group: String,
+    /// `None` if the client has not answered.
+    pub(crate) limit: Option<i32>,
+    /// In ms since the process started.
+    pub(crate) asked_ms: u64,
 }
 
 /// A range of physical offsets in which every message from this connection was acknowledged before the client could time out.
@@ -134,6 +145,7 @@ impl<S: Sink> Channel<S> {
             grants: Mutex::default(),
             is_authenticated: AtomicBool::new(false),
             charged_output: AtomicU64::new(0),
+            retry_limits: Mutex::default(),
         }
     }
 

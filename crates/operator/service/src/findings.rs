@@ -394,9 +394,11 @@ fn of_subscriptions(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
     } else if group.deferred > 0 && group.consumers > 0 && !is_ended_lane(group) {
         found.push(Finding::new(
             Warning,
-            tr!("finding-it-has-that-its-running", deferred_messages = counted(group.deferred, "deferred message")),
-            "Start push or simple consumers whose subscription matches these messages, or give the messages up with `raftmq \
-             group discard-deferred`.",
+            tr!(
+                "finding-it-has-that-its-running",
+                deferred_messages = counted(group.deferred, "deferred message")
+            ),
+            tr!("finding-deferred-messages-remedy"),
         ));
     }
     found.extend(group.unordered_topics.iter().map(|topic| {

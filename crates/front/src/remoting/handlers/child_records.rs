@@ -12,6 +12,11 @@ const UNKNOWN_OFFSET: &str = "-1";
 /// The reconsume times, the offset of a half message and the length of the body precede the body.
 const RECONSUME_TIMES_BEFORE_BODY: usize = 4 + 8 + 4;
 
+/// Returns the position of the count of retries in a record.
+pub(super) fn reconsume_times_at(record: &RecordView<'_>) -> usize {
+    record.body().as_ptr().addr() - record.bytes().as_ptr().addr() - RECONSUME_TIMES_BEFORE_BODY
+}
+
 #[derive(Clone, Copy)]
 pub(super) enum ReadFrom<'a> {
     LightQueue(&'a str),
@@ -33,9 +38,8 @@ impl ReadFrom<'_> {
             let size = (out.len() - start) as u32;
             let mut patch = |at: usize, value: &[u8]| out[start + at..][..value.len()].copy_from_slice(value);
             patch(TOTAL_SIZE_AT, &size.to_be_bytes());
-            let body_at = record.body().as_ptr().addr() - record.bytes().as_ptr().addr();
             let times = record.reconsume_times().saturating_add_unsigned(attempts);
-            patch(body_at - RECONSUME_TIMES_BEFORE_BODY, &times.to_be_bytes());
+            patch(reconsume_times_at(&record), &times.to_be_bytes());
             patch(QUEUE_ID_AT, &0_u32.to_be_bytes());
             patch(QUEUE_OFFSET_AT, &offset.to_be_bytes());
         }

@@ -1,10 +1,11 @@
-//! Makes dead letters of the retries that Java's push consumer would throw away in pop mode.
+//! Keeps Java's push consumer in pop mode from throwing messages away.
 //!
-//! That client *acknowledges* a failed message if the message has had the client's number of retries and is four hours old, which
-//! with the default delays is true at the last retry. The request equals the one after a success, so the broker has to act
-//! before the delivery. Only the client knows its number of retries, so the broker asks when an old retry is due.
+//! That client *acknowledges* a message unseen if its count of retries is above the client's own limit. It also acknowledges a
+//! failed message that is at the limit and four hours old, which with the default delays is true at the last retry. Both requests
+//! equal the one after a success, so the broker has to act before the delivery.
 
-use raftmq_broker::clients::{Client, ConsumeType};
+use std::time::Duration;
+
 use raftmq_broker::consume::pop::{Popped, PoppedBatch};
 use raftmq_broker::state::{PopQueue, Receipt};
 use raftmq_message::{RecordIter, RecordView};
@@ -17,41 +18,67 @@ use raftmq_store::LogSlice;
 use crate::group::group_context::GroupContext;
 use crate::limits::{HEARTBEAT_BYTES_MAX, SUBSCRIPTION_REFRESH_TIMEOUT};
 use crate::network::calls::running_info_request;
-use crate::network::channel::Channel;
-use crate::network::client_connection::ClientConnection;
+use crate::network::channel::{Channel, RetryLimit};
+use crate::remoting::handlers::child_records::reconsume_times_at;
 
 /// The client's four hours, less some time for its listener and for a difference between the clocks.
 const DISCARDED_AGE_MS: i64 = (4 * 60 - 30) * 60_000;
 /// The client's number of retries if the application has not set one.
 const DEFAULT_RETRIES: i32 = 16;
+/// A client is asked again after this time, because its application can start the consumer anew on the same connection.
+const RETRY_LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Takes the retries that this client would discard after a failure out of `popped`, and makes dead letters of them.
-pub(super) async fn withhold_last_retries(
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Treatment {
+    Deliver,
+    /// The client gets this count of retries in place of the true one.
+    Show(i32),
+    DeadLetter,
+}
+
+/// Decides about a message with `times` retries. `limit` is `None` if the client has not told its limit.
+fn treatment(times: i32, limit: Option<i32>, is_retry: bool, is_old: bool) -> Treatment {
+    match limit {
+        _ if times == 0 => Treatment::Deliver,
+        None => Treatment::Show(0),
+        Some(limit) if times < limit || times == limit && !is_old => Treatment::Deliver,
+        // The count is that of another consumer group, as in a dead letter.
+        Some(_) if !is_retry => Treatment::Show(0),
+        Some(limit) if times == limit => Treatment::Show(limit - 1),
+        Some(_) => Treatment::DeadLetter,
+    }
+}
+
+/// Changes the messages that a Java client has popped, so that it acknowledges none that its listener has not processed.
+pub(super) async fn guard_last_retries(
     context: &GroupContext,
     channel: &Channel,
     header: &PopHeader,
     popped: &mut Popped,
 ) {
-    let born_max_ms = popped.popped_ms - DISCARDED_AGE_MS;
-    let is_old = |record: &RecordView<'_>| record.born_timestamp_ms() <= born_max_ms;
-    let retries = popped.batches.iter().filter(|batch| batch.is_retry);
-    let has_old = retries
-        .flat_map(|batch| &batch.records)
-        .any(|run| RecordIter::new(run).flatten().any(|record| is_old(&record)));
-    if header.order || !has_old {
-        return;
-    }
     let group = &header.consumer_group;
-    let Some((client, consumer)) = context.broker.clients().member(group, channel.id) else { return };
-    if client.language != "JAVA" || consumer.consume_settings.kind == ConsumeType::Actively {
+    let has_retries = |batch: &PoppedBatch| {
+        let mut records = batch.records.iter().flat_map(|run| RecordIter::new(run).flatten());
+        records.any(|record| record.reconsume_times() > 0)
+            || batch.messages.iter().any(|(_, attempts)| *attempts > 0)
+    };
+    // A push consumer pops only in this mode.
+    if header.order
+        || !popped.batches.iter().any(has_retries)
+        || !context.broker.consumer_groups().request_mode(group, &header.topic).is_pop
+    {
         return;
     }
-    let Some(retries_max) = ask_for_retries(&client, group).await else { return };
+    let limit = retry_limit(context, channel, group).await;
+    let born_max_ms = popped.popped_ms - DISCARDED_AGE_MS;
     let service = context.broker.pop_service();
-    for batch in popped.batches.iter_mut().filter(|batch| batch.is_retry) {
-        for (topic, offset) in
-            take_out(batch, |record| is_old(record) && record.reconsume_times() >= retries_max)
-        {
+    for batch in &mut popped.batches {
+        let is_retry = batch.is_retry;
+        let treat = |record: &RecordView<'_>, attempts: u32| {
+            let times = record.reconsume_times().saturating_add_unsigned(attempts);
+            treatment(times, limit, is_retry, record.born_timestamp_ms() <= born_max_ms)
+        };
+        for (topic, offset) in apply(batch, treat) {
             let receipt = Receipt { offset, popped_ms: popped.popped_ms };
             let queue = service
                 .accept_receipt(PopQueue { group: group.clone(), topic, queue_id: batch.queue_id }, receipt);
@@ -62,38 +89,84 @@ pub(super) async fn withhold_last_retries(
     popped.batches.retain(|batch| !batch.messages.is_empty());
 }
 
-/// Returns a push consumer's number of retries, or `None` if the client says that it is no such consumer.
-async fn ask_for_retries(client: &Client<ClientConnection>, group: &str) -> Option<i32> {
+/// Returns the client's limit of retries, which only the client knows. It cannot be asked before its first heartbeat.
+async fn retry_limit(context: &GroupContext, channel: &Channel, group: &str) -> Option<i32> {
+    let now_ms = context.process.uptime_ms();
+    {
+        let mut known = channel.retry_limits.lock();
+        known.retain(|known| {
+            u128::from(now_ms.saturating_sub(known.asked_ms)) < RETRY_LIMIT_AGE_MAX.as_millis()
+        });
+        if let Some(known) = known.iter().find(|known| known.group == group) {
+            return known.limit;
+        }
+    }
+    let (client, _) = context.broker.clients().member(group, channel.id)?;
     let answer =
         client.connection.call(running_info_request(group, &client.id), SUBSCRIPTION_REFRESH_TIMEOUT).await;
     let answer = answer
         .ok()
         .filter(|answer| answer.code == response::SUCCESS && answer.body.len() <= HEARTBEAT_BYTES_MAX);
-    let Some(RunningProperties { properties }) = answer.and_then(|answer| fastjson::parse(&answer.body).ok())
-    else {
-        return Some(DEFAULT_RETRIES);
-    };
-    let own = properties.max_reconsume_times?.parse().ok();
-    Some(own.filter(|own| *own >= 0).unwrap_or(DEFAULT_RETRIES))
+    let running = answer.and_then(|answer| fastjson::parse::<RunningProperties>(&answer.body).ok());
+    let limit =
+        running.map(|running| match running.properties.max_reconsume_times.map(|text| text.parse()) {
+            // This is no push consumer, so it discards nothing.
+            None => i32::MAX,
+            Some(own) => own.ok().filter(|own| *own >= 0).unwrap_or(DEFAULT_RETRIES),
+        });
+    channel.retry_limits.lock().push(RetryLimit { group: group.to_owned(), limit, asked_ms: now_ms });
+    limit
 }
 
-/// Removes messages from a batch, and returns their topics and offsets.
-fn take_out(batch: &mut PoppedBatch, is_taken: impl Fn(&RecordView<'_>) -> bool) -> Vec<(String, u64)> {
-    let runs: Vec<LogSlice> = std::mem::take(&mut batch.records);
+/// Treats each message of a batch. Returns the topics and offsets of those that it has taken out for dead letters.
+fn apply(batch: &mut PoppedBatch, treat: impl Fn(&RecordView<'_>, u32) -> Treatment) -> Vec<(String, u64)> {
+    let runs = std::mem::take(&mut batch.records);
     let mut messages = std::mem::take(&mut batch.messages).into_iter();
-    let mut taken = Vec::new();
+    let mut dead = Vec::new();
     for run in &runs {
-        let mut start = 0;
-        for (record, message) in RecordIter::new(run).flatten().zip(&mut messages) {
-            let end = start + record.bytes().len();
-            if is_taken(&record) {
-                taken.push((record.topic().to_owned(), message.0));
-            } else {
-                batch.messages.push(message);
-                batch.records.push(run.slice(start..end));
+        let mut end = 0;
+        for (record, (offset, attempts)) in RecordIter::new(run).flatten().zip(&mut messages) {
+            let own = run.slice(end..end + record.bytes().len());
+            end += own.len();
+            match treat(&record, attempts) {
+                Treatment::Deliver => {
+                    batch.messages.push((offset, attempts));
+                    batch.records.push(own);
+                }
+                Treatment::Show(times) => {
+                    let mut copy = own.to_vec();
+                    copy[reconsume_times_at(&record)..][..size_of::<i32>()]
+                        .copy_from_slice(&times.to_be_bytes());
+                    batch.messages.push((offset, 0));
+                    batch.records.push(LogSlice::of_copy(own.physical_offset(), copy.into()));
+                }
+                Treatment::DeadLetter => dead.push((record.topic().to_owned(), offset)),
             }
-            start = end;
         }
     }
-    taken
+    dead
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_gets_no_count_at_which_it_would_discard_a_message() {
+        for (times, limit) in (0..20).flat_map(|times| (1..20).map(move |limit| (times, limit))) {
+            for (is_retry, is_old) in [(false, false), (false, true), (true, false), (true, true)] {
+                for told in [Some(limit), None] {
+                    let shown = match treatment(times, told, is_retry, is_old) {
+                        Treatment::Deliver => times,
+                        Treatment::Show(shown) => shown,
+                        Treatment::DeadLetter => {
+                            assert!(is_retry && times > limit, "the message has had all its retries");
+                            continue;
+                        }
+                    };
+                    assert!(shown < limit || shown == limit && !is_old, "{times} of {limit}");
+                }
+            }
+        }
+    }
 }

@@ -11,7 +11,7 @@
 //! | `denied_topics` | the topics that the reader of a light queue must not get |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
-//! | `last_retries` | dead letters of the retries that Java's pop consumer would throw away |
+//! | `last_retries` | the retries that Java's pop consumer would throw away |
 //! | `lite`, `lite_admin` | pops of lite topics and subscriptions; mqadmin's commands about them |
 //! | `locks` | queue locks |
 //! | `offsets`, `offset_admin` | queue and consumer offsets, and their reset by operators |

@@ -11,6 +11,7 @@ use raftmq_broker::{Error, LimitReached};
 use raftmq_message::migration::WAITING_FIELD;
 use raftmq_remoting::body::{BatchAck, BatchAckRequest};
 use raftmq_remoting::codes::response;
+use raftmq_remoting::command::language;
 use raftmq_remoting::encode::encode_header;
 use raftmq_remoting::header::{
     AckHeader, LITE_TOPIC_FIELD, NotificationResponse, ORDERLY_REVIVE_QUEUE, PeekHeader, PollingInfoResponse,
@@ -25,7 +26,7 @@ use crate::limits::{BATCH_ACK_MESSAGES_MAX, BULK_BYTES_MIN};
 use crate::network::channel::Channel;
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
-use crate::remoting::handlers::last_retries::withhold_last_retries;
+use crate::remoting::handlers::last_retries::guard_last_retries;
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 
 pub(super) fn duration_of(field: &str, ms: i64) -> Result<Duration, Refusal> {
@@ -102,7 +103,9 @@ pub(crate) async fn pop(
         ..probe_of(&context, &channel, &command).await?
     };
     let mut popped = pop_or_refuse(&context, &channel, receive).await?;
-    withhold_last_retries(&context, &channel, &header, &mut popped).await;
+    if command.language == language::JAVA {
+        guard_last_retries(&context, &channel, &header, &mut popped).await;
+    }
     if popped.batches.is_empty() {
         return Err(Refusal::no_popped_message());
     }

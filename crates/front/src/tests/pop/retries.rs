@@ -2,6 +2,8 @@
 
 use raftmq_broker::consume::owed::Fate;
 use raftmq_broker::consume::resets::OffsetTarget;
+use raftmq_remoting::body::ConsumerRunningInfo;
+use raftmq_remoting::command::language;
 
 use super::*;
 
@@ -236,28 +238,46 @@ async fn last_commit_of_a_consumer_that_pulled_undoes_no_reset() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_retry_that_java_would_discard_becomes_a_dead_letter() {
-    for (own_retries, is_discarded) in [("1", true), ("2", false), ("-1", false)] {
-        // The messages of these tests were born in 1970.
+async fn retry_that_java_would_discard_gets_a_lower_count_or_becomes_a_dead_letter() {
+    // The messages of these tests were born in 1970. A consumer without a limit has not registered yet.
+    for (limit, shown) in [(Some("0"), None), (Some("1"), Some(0)), (Some("-1"), Some(1)), (None, Some(0))] {
         let (f, mut client) = start_with(&["a"]).await;
         fail_next(&f, &mut client).await;
-        let language = raftmq_remoting::command::language::JAVA;
-        let beat = Command { language, ..heartbeat("c", consumer("G", &[("T", "*", 1)])) };
-        assert_eq!(client.call_for_code(beat).await, response::SUCCESS);
-        client.write([Command::request(request::POP_MESSAGE, pop_of(1).to_ext())]).await;
-        let question = client.next_request().await;
-        let properties = [("maxReconsumeTimes".to_owned(), own_retries.to_owned())].into();
-        let info = raftmq_remoting::body::ConsumerRunningInfo { properties, ..Default::default() };
+        let mode = MessageRequestMode {
+            topic: "T".into(),
+            consumer_group: "G".into(),
+            mode: "POP".into(),
+            pop_share_queue_num: -1,
+        };
         client
-            .reply(&Command::response_to(&question, response::SUCCESS).with_body(info.to_json().unwrap()))
+            .call_ok(
+                request_with(request::SET_MESSAGE_REQUEST_MODE, &[])
+                    .with_body(fastjson::to_vec(&mode).unwrap()),
+            )
             .await;
-        let held = client.read_popped().await;
-        if is_discarded {
-            assert!(held.is_empty());
-            f.wait_until(|f| (lag(f, "G"), fate(f, 0)) == (0, Fate::Dead)).await;
+        let pop = Command {
+            language: language::JAVA,
+            ..Command::request(request::POP_MESSAGE, pop_of(1).to_ext())
+        };
+        if let Some(limit) = limit {
+            assert_eq!(
+                client.call_for_code(heartbeat("c", consumer("G", &[("T", "*", 1)]))).await,
+                response::SUCCESS
+            );
+            client.write([pop]).await;
+            let question = client.next_request().await;
+            let properties = [("maxReconsumeTimes".to_owned(), limit.to_owned())].into();
+            let info = ConsumerRunningInfo { properties, ..Default::default() }.to_json().unwrap();
+            client.reply(&Command::response_to(&question, response::SUCCESS).with_body(info)).await;
         } else {
-            assert_eq!((bodies(&held), held[0].reconsume_times), (vec!["a"], 1));
+            client.write([pop]).await;
         }
+        let held = client.read_popped().await;
+        assert_eq!(held.first().map(|held| held.reconsume_times), shown, "{limit:?}");
+        if let Some(held) = held.first() {
+            client.write([held.release()]).await;
+        }
+        f.wait_until(|f| (lag(f, "G"), fate(f, 0)) == (0, Fate::Dead)).await;
         f.stop().await;
     }
 }
