@@ -33,6 +33,8 @@ pub struct BrokerMetrics {
     /// The number of lite topics of each parent, and under `NO_PARENT` that of light queues.
     pub children: Vec<(Arc<str>, usize)>,
     pub lite_subscription_count: usize,
+    /// The remembered pairs of a broadcasting consumer and a topic.
+    pub broadcaster_count: usize,
     /// The totals of the existing topics that have had traffic.
     pub traffic: Vec<TopicMetrics>,
     /// The number of refused sends, by reason.
@@ -111,6 +113,7 @@ impl BrokerMetrics {
             offset_count: state.offsets.count(),
             children: broker.replica().store().children().parents(),
             lite_subscription_count: state.lite_subscriptions.count(),
+            broadcaster_count: state.broadcasters.count(),
             traffic: topic_metrics(context),
             refused_sends: context.stats.refusals(true),
             refused_requests: context.stats.refusals(false),

@@ -157,6 +157,12 @@ impl<C: Connection> Broker<C> {
                 "cannot delete the offsets, because {group} is a lane of {base}, which reads {name}: \
                  delete the offsets of {base} first"
             )
+        } else if state.lanes.family_of(group).is_some_and(|family| {
+            family.base == group && self.gate.is_wanted_by_relatives(&family, group, name)
+        }) {
+            format!(
+                "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first"
+            )
         } else {
             return Box::pin(self.resets.delete_offsets(group, topic)).await;
         };

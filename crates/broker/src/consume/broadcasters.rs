@@ -9,13 +9,12 @@ use raftmq_raft::{Change, Purpose};
 use crate::clients::{ClientRegistry, Connection, ConsumeType, SubscriptionLookup};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
+use crate::limits::BROADCASTERS_MAX;
 use crate::replica::Replica;
 use crate::state::{Broadcaster, BroadcasterKey, Broadcasters, NamedCommand};
 
 /// A consumer is forgotten after it has been stopped for this long.
 const STOPPED_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The table has at most this many pairs of a consumer and a topic.
-const ENTRIES_MAX: usize = 200_000;
 /// A change with this many entries fits the smallest segment, even with the longest names and the most queues.
 const COMMANDS_PER_CHANGE_MAX: usize = 32;
 
@@ -50,7 +49,7 @@ impl<C: Connection> Roster<'_, C> {
         let since = self.replica.store().max_physical_offset();
         let value =
             Broadcaster { name, since, stopped_ms: None, first_queues, begun_queues: BTreeSet::new() };
-        NamedCommand::Add { value, max: ENTRIES_MAX as u32 }
+        NamedCommand::Add { value, max: BROADCASTERS_MAX as u32 }
     }
 
     /// Enters consumers that another broker group knows. All queues of their topic on this broker group are new to them.
@@ -110,14 +109,14 @@ impl<C: Connection> Roster<'_, C> {
                         .topic
                         .and_then(|topic| self.replica.topic_or_light_queue(topic).ok());
                     let queues = topic.map_or(0, |topic| topic.read_queues);
-                    commands.extend((count <= ENTRIES_MAX).then(|| self.addition(name, queues)));
+                    commands.extend((count <= BROADCASTERS_MAX).then(|| self.addition(name, queues)));
                 }
             }
         }
         write(leadership, commands).await?;
-        match count > ENTRIES_MAX {
+        match count > BROADCASTERS_MAX {
             true => Err(Error::ChangeRejected(format!(
-                "the broker cannot remember more than {ENTRIES_MAX} subscriptions of broadcasting \
+                "the broker cannot remember more than {BROADCASTERS_MAX} subscriptions of broadcasting \
                  consumers: run `raftmq group forget-stopped` for the consumer groups whose stopped \
                  consumers will not return"
             ))),

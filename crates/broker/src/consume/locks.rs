@@ -8,7 +8,9 @@
 //! A holder is identified by its client id, because connections do not survive a failover. A second process with the same
 //! client id therefore holds the same locks. Those of a [migration](LOCK_HOLDER) do not expire.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_message::migration::LOCK_HOLDER;
@@ -26,6 +28,9 @@ use crate::state::{Locks, QueueLockRequest};
 /// A lock request of a client names at most this many queues. A consumer names all of its queues on a broker at once.
 const QUEUES_PER_LOCK_REQUEST_MAX: usize = 64 * QUEUES_PER_LOCK_COMMAND_MAX;
 
+/// A refused consumer counts as waiting for this long. Clients ask again every 20 s.
+const REFUSAL_TIME: Duration = Duration::from_secs(60);
+
 /// The client that requests or holds queue locks.
 #[derive(Clone, Copy, Debug)]
 pub struct LockHolder<'a> {
@@ -41,11 +46,13 @@ pub struct QueueLockManager {
     replica: Arc<Replica>,
     clock: LockClock,
     max: usize,
+    /// The time at which each consumer group was last refused its locks because of a lane.
+    refused: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl QueueLockManager {
     pub fn new(replica: Arc<Replica>, limits: &Limits) -> Self {
-        Self { replica, clock: LockClock::default(), max: limits.queue_locks }
+        Self { replica, clock: LockClock::default(), max: limits.queue_locks, refused: Mutex::default() }
     }
 
     /// Takes or renews queue locks. Returns the requested queues whose locks the client holds afterwards.
@@ -57,8 +64,34 @@ impl QueueLockManager {
         if holder.client_id == LOCK_HOLDER {
             return self.change_locks(holder, queues, i64::MAX).await;
         }
+        self.check_without_lanes(holder.group)?;
         queues.retain(|queue| !self.is_popped_in_order(holder.group, queue));
         self.change_locks(holder, queues, QUEUE_LOCK_LEASE.as_millis() as i64).await
+    }
+
+    /// Fails for orderly consumers that arrive while a lane runs, as the creation of a lane fails while they run.
+    fn check_without_lanes(&self, group: &str) -> Result<(), Error> {
+        let family = self.replica.state().lanes.family_of(group);
+        let Some(lane) = family.as_ref().and_then(|family| family.running_lanes().next()) else {
+            return Ok(());
+        };
+        if self.has_locks(group) {
+            return Ok(());
+        }
+        let mut refused = self.refused.lock();
+        refused.retain(|_, at| at.elapsed() < REFUSAL_TIME);
+        refused.insert(group.to_owned(), Instant::now());
+        Err(Error::ChangeRejected(format!(
+            "the orderly consumers of {group} get no queues, because the lane {lane} would break the order of their \
+             messages: end it with `raftmq group change {lane} --end-lane`"
+        )))
+    }
+
+    /// Returns true if orderly consumers of a consumer group wait for the end of its lanes.
+    pub fn waits_for_lanes(&self, group: &str) -> bool {
+        let family = self.replica.state().lanes.family_of(group);
+        family.is_some_and(|family| family.running_lanes().next().is_some())
+            && self.refused.lock().get(group).is_some_and(|at| at.elapsed() < REFUSAL_TIME)
     }
 
     /// Returns true while an orderly consumer that pops works on a message of the queue.

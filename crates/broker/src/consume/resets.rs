@@ -4,6 +4,7 @@
 //! pull of the group has been redirected to the new offset (`PendingOffsets::apply_reset`); until then, offsets that running
 //! consumers commit are ignored.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -107,7 +108,7 @@ impl OffsetResetter {
     }
 
     /// Resets a group's offset in the queue `queue_id` of a topic, or in all its queues if that is `None`. Unless `is_force` is
-    /// set, a committed offset is only ever moved backwards. Returns each queue id with the group's resulting offset.
+    /// set, a committed offset is only ever moved backwards. A base group takes its lanes along. Returns each queue id with the group's resulting offset.
     pub async fn reset_group_offsets(
         &self,
         group: &str,
@@ -117,13 +118,7 @@ impl OffsetResetter {
         is_force: bool,
     ) -> Result<Vec<(u32, u64)>, Error> {
         let movement = if is_force { Movement::Any } else { Movement::Unforced };
-        let offsets = self.reset_one_group(group, topic, queue_id, target, movement).await?;
-        if is_force && queue_id.is_none() && self.skips_retries(topic, target) {
-            for lane in self.owing_lanes(group) {
-                Box::pin(self.reset_one_group(&lane, topic, None, target, movement)).await?;
-            }
-        }
-        Ok(offsets)
+        self.reset_family(group, topic, queue_id, target, movement).await
     }
 
     /// Like [`Self::reset_group_offsets`], but skips no message and no retry.
@@ -134,16 +129,48 @@ impl OffsetResetter {
         queue_id: Option<i32>,
         target: OffsetTarget,
     ) -> Result<Vec<(u32, u64)>, Error> {
-        self.reset_one_group(group, topic, queue_id, target, Movement::Rewind).await
+        self.reset_family(group, topic, queue_id, target, Movement::Rewind).await
+    }
+
+    /// Resets a consumer group and its lanes, and returns the offsets of the consumer group.
+    async fn reset_family(
+        &self,
+        group: &str,
+        topic: &Topic,
+        queue_id: Option<i32>,
+        target: OffsetTarget,
+        movement: Movement,
+    ) -> Result<Vec<(u32, u64)>, Error> {
+        let offsets = self.reset_one_group(group, topic, queue_id, target, movement).await?;
+        let skips_all = movement == Movement::Any && queue_id.is_none() && self.skips_retries(topic, target);
+        for lane in self.lanes_to_reset(group, &topic.name, skips_all) {
+            Box::pin(self.reset_one_group(&lane, topic, queue_id, target, movement)).await?;
+        }
+        Ok(offsets)
+    }
+
+    /// Returns the lanes that a reset of their base group moves too, because their messages are a part of its backlog. A lane
+    /// whose rule is forgotten owns no messages any more, so only a reset that `skips_retries` concerns it.
+    pub fn lanes_to_reset(&self, base: &str, topic: &str, skips_retries: bool) -> Vec<String> {
+        let state = self.replica.state();
+        let family =
+            state.lanes.family_of(base).filter(|family| family.base == base && state.topics.has(topic));
+        let mut lanes: BTreeSet<_> =
+            family.iter().flat_map(|family| family.lanes()).map(str::to_owned).collect();
+        lanes.retain(|lane| state.offsets.has_begun(lane, topic));
+        lanes.extend(if skips_retries { self.owing_lanes(base) } else { Vec::new() });
+        lanes.into_iter().collect()
     }
 
     /// Returns the ended lanes of a base group that may still hand messages back. These messages are part of its backlog.
-    pub fn owing_lanes(&self, base: &str) -> Vec<String> {
+    fn owing_lanes(&self, base: &str) -> Vec<String> {
         let state = self.replica.state();
         let is_owing = |other: &&Arc<SubscriptionGroup>| {
             other.lane().is_some_and(|lane| lane.has_ended && lane.base == base)
                 && (state.lanes.family_of(&other.name).is_some()
-                    || !topics_of(&self.replica, &other.name).is_empty())
+                    || topics_of(&self.replica, &other.name)
+                        .iter()
+                        .any(|topic| *topic != dlq_topic(&other.name)))
         };
         state.groups.all().iter().filter(is_owing).map(|lane| lane.name.clone()).collect()
     }

@@ -119,7 +119,7 @@ pub struct AttributeChanges {
 
 impl AttributeChanges {
     /// Takes changes in RocketMQ's notation, in which each name begins with `+` or `-`. A name without a sign
-    /// is refused when the changes are applied.
+    /// is refused when the changes are applied, unless the attribute has that value already.
     pub fn from_signed(signed: BTreeMap<String, String>) -> Self {
         Self { signed }
     }
@@ -151,7 +151,10 @@ impl AttributeChanges {
     ) -> Result<Attributes, AttributeError> {
         let mut after = before.cloned().unwrap_or_default();
         let mut named = BTreeSet::new();
-        for (signed, value) in &self.signed {
+        let is_unchanged =
+            |name: &str, value: &String| before.is_some_and(|before| before.get(name) == Some(value));
+        // A tool writes back the attributes as it has read them, without a sign.
+        for (signed, value) in self.signed.iter().filter(|(name, value)| !is_unchanged(name, value)) {
             let name = signed.strip_prefix(['+', '-']).unwrap_or_default();
             if name.is_empty() || name.contains(['+', '-']) {
                 return Err(AttributeError::Malformed(signed.clone()));

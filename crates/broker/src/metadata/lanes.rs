@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftmq_message::topic::{is_system_group, retry_topic};
+use raftmq_message::topic::{dlq_topic, is_system_group, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use crate::clients::SubscriptionLookup;
@@ -19,8 +19,10 @@ use crate::state::{
     GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule, Lanes, State, SubscriptionGroup,
 };
 
-/// Each message that a consumer group of a family reads is tested against the rules of at most this many lanes.
+/// A base group can have this many lanes that have not ended.
 const LANES_PER_BASE_MAX: usize = 64;
+/// A family keeps the rules of an ended lane until it has passed that lane's messages, and of at most this many lanes.
+const KEPT_LANES_MAX: usize = 16 * LANES_PER_BASE_MAX;
 /// A lane can have this many rules whose messages are not consumed yet, or are kept for resets.
 const LANE_RULES_MAX: usize = 8 * LANE_RULES_KEPT;
 
@@ -114,7 +116,14 @@ impl LaneChecks {
                  messages with the same key"
             ));
         }
-        if state.lanes.family_of(base).is_some_and(|family| family.lanes().count() >= LANES_PER_BASE_MAX) {
+        let Some(family) = state.lanes.family_of(base) else { return Ok(()) };
+        if family.lanes().count() >= KEPT_LANES_MAX {
+            return refusal(format!(
+                "cannot create the lane, because {base} has not caught up with the ends of its last {KEPT_LANES_MAX} \
+                 lanes: let it and its lanes consume their backlog first"
+            ));
+        }
+        if family.running_lanes().count() >= LANES_PER_BASE_MAX {
             return refusal(format!(
                 "cannot create the lane, because {base} has {LANES_PER_BASE_MAX} lanes already: end one \
                  of them first"
@@ -215,7 +224,9 @@ pub(super) async fn check_deletion(
             .flat_map(|topic| retries.queues_of(&lane_name, &topic));
         let mut lags =
             queues.map(|queue| Backlog::replicated(replica, &lane_name, &queue.topic, queue.queue_id).lag());
-        Ok(lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
+        let dead_letters = retries.queues_of(&lane_name, &dlq_topic(&lane_name));
+        let has_dead_letters = dead_letters.iter().any(|queue| !retries.unread(queue).is_empty());
+        Ok(has_dead_letters || lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
     };
     if state.groups.has(base) && retries.read(has_retries).await? {
         return refusal(format!(

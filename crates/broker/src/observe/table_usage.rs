@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::leader::{LeaderTask, Leadership};
-use crate::limits::{CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, REGISTRATION_BYTES_MAX};
+use crate::limits::{BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, REGISTRATION_BYTES_MAX};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::replica::Replica;
 
@@ -62,7 +62,7 @@ impl TableUsageMonitor {
         Self { replica, dynamic_config }
     }
 
-    fn usages(&self) -> [TableUsage; 8] {
+    fn usages(&self) -> [TableUsage; 9] {
         let state = self.replica.state();
         let limits = self.dynamic_config.current().tables;
         let (children, name_bytes) = self.replica.store().children().totals();
@@ -118,6 +118,12 @@ impl TableUsageMonitor {
                 count: state.lite_subscriptions.count(),
                 limit: limits.lite_subscriptions,
                 remedy: "raise max_lite_subscriptions, or let consumers unsubscribe",
+            },
+            TableUsage {
+                what: "subscriptions of broadcasting consumers",
+                count: state.broadcasters.count(),
+                limit: BROADCASTERS_MAX,
+                remedy: "forget the consumers that will not return, with `raftmq group forget-stopped GROUP`",
             },
         ]
     }

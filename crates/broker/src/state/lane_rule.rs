@@ -32,6 +32,10 @@ impl LaneRule {
         Ok(Self::Buckets((percent / 100.0 * BUCKETS as f64).round() as u64))
     }
 
+    pub(super) fn is_percentage(&self) -> bool {
+        matches!(self, Self::Buckets(_))
+    }
+
     /// Returns true if the rule of the lane with this name matches a message. Adds the estimated CPU cost to `work`.
     pub(super) fn matches(&self, lane: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
         let lookup_cost = record.properties().len() / 4;

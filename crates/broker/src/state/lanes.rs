@@ -41,6 +41,10 @@ impl LaneEpoch {
     fn new(from: u64, text: Option<String>) -> Self {
         Self { from, rule: text.as_deref().and_then(|text| LaneRule::parse(text).ok()), text }
     }
+
+    fn has_percentage(&self) -> bool {
+        self.rule.as_ref().is_some_and(LaneRule::is_percentage)
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -53,6 +57,15 @@ pub struct Family {
 impl Family {
     pub fn lanes(&self) -> impl Iterator<Item = &str> {
         self.lanes.keys().map(String::as_str)
+    }
+
+    /// Returns the base group, and then its lanes.
+    pub(crate) fn members(&self) -> impl Iterator<Item = &str> {
+        [self.base.as_str()].into_iter().chain(self.lanes())
+    }
+
+    pub(crate) fn running_lanes(&self) -> impl Iterator<Item = &str> {
+        self.lanes().filter(|lane| self.end_of(lane).is_none())
     }
 
     /// Returns the physical offset before which a lane owns no message.
@@ -79,14 +92,44 @@ impl Family {
 
     /// Returns the consumer group that owns a message. Adds the estimated CPU cost to `work`.
     pub fn owner_of(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
-        let position = record.physical_offset().cast_unsigned();
         let mut lanes = self.lanes.iter();
         let owner = lanes.find(|(lane, epochs)| {
-            let epoch = epochs[..epochs.partition_point(|epoch| epoch.from <= position)].last();
-            epoch.and_then(|epoch| epoch.rule.as_ref()).is_some_and(|rule| rule.matches(lane, record, work))
+            rule_at(epochs, record).is_some_and(|rule| rule.matches(lane, record, work))
         });
         owner.map_or(&self.base, |(lane, _)| lane)
     }
+
+    /// Returns true if the family is owed a message because the filter of this member matches it. An expression may fence off
+    /// a test environment, so the filter of its lane counts only for the messages that it selects.
+    pub(crate) fn counts_filter_of(&self, member: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
+        let Some(epochs) = self.lanes.get(member) else { return true };
+        rule_at(epochs, record).is_some_and(|rule| rule.is_percentage() || rule.matches(member, record, work))
+    }
+
+    /// Returns true if a member may give a message to another one, which it may unless an expression has selected the message.
+    pub(crate) fn may_pass_on(&self, member: &str, record: &RecordView<'_>) -> bool {
+        self.lanes
+            .get(member)
+            .is_none_or(|epochs| rule_at(epochs, record).is_some_and(LaneRule::is_percentage))
+    }
+
+    /// Returns the members that get the messages to which their owners do not subscribe: the base group, and the running lanes
+    /// with a percentage.
+    pub(crate) fn sharers(&self) -> impl Iterator<Item = &str> {
+        let has_percentage = |epochs: &Vec<LaneEpoch>| epochs.last().is_some_and(LaneEpoch::has_percentage);
+        self.members().filter(move |member| self.lanes.get(*member).is_none_or(has_percentage))
+    }
+
+    /// Returns true if the filter of `other` can count for a message of `owner`.
+    pub(crate) fn may_want_from(&self, other: &str, owner: &str) -> bool {
+        let has_had_percentage = |epochs: &Vec<LaneEpoch>| epochs.iter().any(LaneEpoch::has_percentage);
+        other != owner && (owner != self.base || self.lanes.get(other).is_some_and(has_had_percentage))
+    }
+}
+
+fn rule_at<'a>(epochs: &'a [LaneEpoch], record: &RecordView<'_>) -> Option<&'a LaneRule> {
+    let position = record.physical_offset().cast_unsigned();
+    epochs[..epochs.partition_point(|epoch| epoch.from <= position)].last()?.rule.as_ref()
 }
 
 fn end_of(epochs: &[LaneEpoch]) -> Option<u64> {

@@ -319,6 +319,9 @@ pub struct Group {
     /// True if there are so many deferred messages that consumers wait instead of deferring more.
     #[serde(default)]
     pub is_deferring_suspended: bool,
+    /// True if orderly consumers get no queues, because the consumer group is a lane or has one.
+    #[serde(default)]
+    pub is_order_blocked_by_lanes: bool,
     /// The topics for which the consumers have more different filters than the broker can record.
     #[serde(default)]
     pub topics_with_too_many_filters: Vec<String>,

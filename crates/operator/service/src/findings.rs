@@ -445,6 +445,13 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
         let remedy = tr!("finding-start-another-consumer-or-run");
         found.push(Finding::new(Warning, tr!("finding-all-its-consumers-are-drained"), remedy));
     }
+    if group.is_order_blocked_by_lanes {
+        found.push(Finding::new(
+            Warning,
+            tr!("finding-order-blocked-by-lanes"),
+            tr!("finding-order-blocked-by-lanes-remedy"),
+        ));
+    }
     if group.is_deferring_suspended {
         found.push(Finding::new(
             Warning,

@@ -264,6 +264,7 @@ impl DeploymentActors {
         let group = self.group_mut(lane);
         group.name = name;
         group.rule = Some(rule);
+        group.has_had_percentage |= matches!(rule, LaneRule::Percent(_));
         Ok(())
     }
 
@@ -319,7 +320,9 @@ impl DeploymentActors {
             self.model.groups[&BASE].filters(LAST_TOPIC).is_empty() && has_queues(show(session, BASE).await?);
         let is_deleted =
             session.act(DeleteOffsets { group: session.names.group(BASE), topic: topic.clone() }).await?;
-        require(Rule::Refusal, is_deleted == is_allowed, || {
+        // The broker also refuses while it keeps the rule of a lane that may want the base group's messages in this topic.
+        let may_be_wanted = self.model.groups.values().any(|group| group.has_had_percentage);
+        require(Rule::Refusal, is_deleted == is_allowed || may_be_wanted && !is_deleted, || {
             format!("the deletion of offsets succeeds: {is_deleted}, but is allowed: {is_allowed}")
         })?;
         if !is_deleted {

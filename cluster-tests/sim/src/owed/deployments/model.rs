@@ -1,5 +1,5 @@
-//! The model of a base group and its lanes, which together are a *family*. It knows the one owner of each message exactly.
-//! It does not know when a consumer meets a message, so it requires a message only if no filter could have passed over it.
+//! The model of a base group and its lanes, which together are a *family*. It knows the one owner of each message exactly,
+//! and that a percentage lets another member get a message to which the owner does not subscribe. It does not know when a consumer meets a message, so it requires a message only if no filter could have passed over it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,9 +24,11 @@ pub(super) const DEFERRED: &str = "a message is deferred";
 pub(super) const DISCARDED: &str = "a deferred message is discarded";
 const HANDED_BACK: &str = "the base group gets an unread message of an ended lane";
 const RETRY_HANDED_BACK: &str = "the base group gets a retry of an ended lane";
+const PASSED_ON: &str = "a member gets a message to which its owner does not subscribe";
 const LIMITED: &str = "a consumer group with a limit gets a message";
 /// The fixed sequences have to reach these situations, or their checks would prove little.
-pub const DEPLOYMENT_SITUATIONS: [&str; 5] = [DEFERRED, DISCARDED, HANDED_BACK, RETRY_HANDED_BACK, LIMITED];
+pub const DEPLOYMENT_SITUATIONS: [&str; 6] =
+    [DEFERRED, DISCARDED, HANDED_BACK, RETRY_HANDED_BACK, PASSED_ON, LIMITED];
 
 impl LaneRule {
     pub(super) fn text(self) -> String {
@@ -68,6 +70,7 @@ pub(super) struct Group {
     pub(super) name: String,
     /// Only a lane has a rule.
     pub(super) rule: Option<LaneRule>,
+    pub(super) has_had_percentage: bool,
     pub(super) has_ended: bool,
     pub(super) is_paused: bool,
     /// The times of the deliveries under the present limit and leader; `None` without a limit.
@@ -88,7 +91,13 @@ struct Message {
     topic: usize,
     /// The consumer group that the rules have chosen when the message was stored.
     owner: usize,
-    /// The message has matched a filter while the consumers disagreed, so no later filter may pass over it.
+    /// An expression has chosen the owner.
+    is_fenced: bool,
+    /// The other members whose filters count for the message.
+    relatives: Vec<usize>,
+    /// At some time, no consumer of the owner has subscribed to the message.
+    was_unwanted: bool,
+    /// The message has matched a filter while the consumers of the family disagreed, so no later filter may pass over it.
     is_pinned: bool,
     /// The message is in flight or is a retry, so it stays owed even if its lane ends.
     is_retry: bool,
@@ -104,6 +113,11 @@ struct Message {
 impl Message {
     fn is_owed(&self) -> bool {
         self.consumed_ms.is_none() && !self.is_optional
+    }
+
+    /// Returns true if the message may be among the retries of another member than its owner.
+    fn may_have_moved(&self) -> bool {
+        self.was_unwanted && !self.is_fenced
     }
 }
 
@@ -128,6 +142,14 @@ impl Model {
     pub(super) fn set_version(&mut self, client: Client, version: Option<Version>) {
         self.groups.entry(client.group).or_default().consumers[client.index] = version;
         self.note_hand_back();
+        self.note_unwanted();
+    }
+
+    fn note_unwanted(&mut self) {
+        for (number, message) in &mut self.messages {
+            let filters = self.groups[&message.owner].filters(message.topic);
+            message.was_unwanted |= !filters.iter().any(|filter| filter.accepts(*number));
+        }
     }
 
     /// Notes that the broker has had the time to record the filters on which consumers disagree.
@@ -136,6 +158,10 @@ impl Model {
             let filters = self.groups[&message.owner].filters(message.topic);
             let disagree = filters.iter().any(|filter| *filter != filters[0]);
             message.is_pinned |= disagree && filters.iter().any(|filter| filter.accepts(*number));
+            let running =
+                message.relatives.iter().map(|index| &self.groups[index]).filter(|group| !group.has_ended);
+            let mut of_relatives = running.flat_map(|group| group.filters(message.topic));
+            message.is_pinned |= of_relatives.any(|filter| filter.accepts(*number));
         }
     }
 
@@ -196,8 +222,9 @@ impl Model {
         self.discarded += count;
         self.situations.push(DISCARDED);
         for message in self.messages.values_mut() {
-            message.may_be_discarded |=
-                message.owner == group || group == BASE && self.groups[&message.owner].has_ended;
+            message.may_be_discarded |= message.owner == group
+                || message.may_have_moved()
+                || group == BASE && self.groups[&message.owner].has_ended;
         }
     }
 
@@ -210,15 +237,27 @@ impl Model {
                     group.rule.is_some_and(|rule| rule.matches(&group.name, number, &ids[number]))
                 });
                 let is_unread = self.lacks_offsets && topic == LAST_TOPIC;
+                let owner = lane.map_or(BASE, |(index, _)| *index);
+                let counts = |group: &Group| match group.rule {
+                    None | Some(LaneRule::Percent(_)) => true,
+                    Some(rule) => rule.matches(&group.name, number, &ids[number]),
+                };
+                let relatives = self
+                    .groups
+                    .iter()
+                    .filter(|(index, group)| **index != owner && !group.has_ended && counts(group));
                 let message = Message {
                     topic,
-                    owner: lane.map_or(BASE, |(index, _)| *index),
+                    owner,
+                    is_fenced: matches!(self.groups[&owner].rule, Some(LaneRule::Even | LaneRule::Odd)),
+                    relatives: relatives.map(|(index, _)| *index).collect(),
                     is_optional: is_unread,
                     may_repeat: is_unread,
                     ..Message::default()
                 };
                 self.messages.insert(number, message);
                 self.pin_contested();
+                self.note_unwanted();
             }
             Event::Received(batch) => {
                 for number in &batch.messages {
@@ -288,9 +327,15 @@ impl Model {
         let broken =
             |rule: Rule, why| Err(rule.broken(format!("{name} gets {number} {why}: {message:?}")).into());
         let is_handed_back = batch.group == BASE && self.groups[&message.owner].has_ended;
+        // The base group passes on what it has taken over from an ended lane, like its own messages.
+        let may_move = message.may_have_moved() || self.groups[&message.owner].has_ended;
+        let is_passed_on = batch.group != message.owner
+            && !is_handed_back
+            && may_move
+            && (batch.group == BASE || group.has_had_percentage);
         if group.has_ended {
             return broken(Rule::Owner, "after its end");
-        } else if batch.group != message.owner && !is_handed_back {
+        } else if batch.group != message.owner && !is_handed_back && !is_passed_on {
             return broken(Rule::Owner, "of another consumer group");
         } else if is_handed_back && message.consumed_ms.is_some() && !message.may_repeat {
             return broken(Rule::Owner, "although the lane has consumed it");
@@ -306,6 +351,13 @@ impl Model {
             message.owner = BASE;
             message.is_retry = true;
         }
+        if is_passed_on {
+            self.situations.push(PASSED_ON);
+            message.owner = batch.group;
+            message.is_retry = true;
+            message.is_fenced = false;
+            message.was_unwanted = true;
+        }
         message.was_delivered = true;
         message.is_retry |= batch.protocol == Protocol::Pop;
         Ok(())
@@ -314,7 +366,12 @@ impl Model {
     /// Returns the number of messages that have to count as the lag of a consumer group.
     pub(super) fn lag_min(&self, group: usize) -> usize {
         let is_waiting = |message: &&Message| {
-            message.owner == group && message.is_owed() && !message.was_delivered && !message.may_be_discarded
+            let is_alone = self.groups.len() == 1;
+            message.owner == group
+                && message.is_owed()
+                && !message.was_delivered
+                && !message.may_be_discarded
+                && (is_alone || !message.may_have_moved())
         };
         self.messages.values().filter(is_waiting).count()
     }

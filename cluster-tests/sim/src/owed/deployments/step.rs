@@ -146,9 +146,11 @@ impl Dice {
         let client = self.client(lane);
         self.send(0);
         self.push(DeployStep::SetRule { lane, rule });
-        self.start(client, Filter::All);
+        self.start(client, self.pick(&FILTERS));
         self.traffic(client);
         self.traffic(self.client(BASE));
+        self.steps.push(Step::Wait { seconds: 2 });
+        self.consume(self.client(BASE), 0);
     }
 
     fn end_lane(&mut self) {

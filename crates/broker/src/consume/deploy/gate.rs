@@ -6,14 +6,15 @@ use std::time::Duration;
 use raftmq_message::topic::retry_topic;
 
 use super::pace::Pace;
-use super::sieve::{RetryFilter, Rival, Sieve, Verdict};
+use super::rivals::{Rival, RivalCache};
+use super::sieve::{RetryFilter, Rivals, Sieve, Verdict};
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter::Filter;
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::kind::QueueKind;
-use crate::queue::retry_names::is_retry_queue_of;
+use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
 use crate::replica::Replica;
-use crate::state::{ContestedFilter, DEPLOYMENT_FEATURE_LEVEL, Departure, SubscriptionGroup, is_child};
+use crate::state::{DEPLOYMENT_FEATURE_LEVEL, Family, SubscriptionGroup, is_child};
 
 /// One reader in one queue.
 #[derive(Clone, Copy)]
@@ -24,25 +25,24 @@ pub(crate) struct Reading<'a> {
     pub(crate) filter: &'a Filter,
 }
 
-/// A filter that counts for a consumer group, whether or not one of its consumers has registered with this member.
-pub(crate) struct RecordedFilter {
-    pub(crate) filter: Filter,
-    departure: Option<Departure>,
-    /// See [`ContestedFilter::stand_in`].
-    is_stand_in: bool,
-}
-
 pub(crate) struct Gate {
     replica: Arc<Replica>,
     pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
     /// The parsed filters of pulls, pops and deployments.
     pub(crate) filters: FilterCache,
     pub(crate) pace: Pace,
+    rivals: RivalCache,
 }
 
 impl Gate {
     pub(crate) fn new(replica: Arc<Replica>, subscriptions: Arc<dyn SubscriptionLookup>) -> Self {
-        Self { replica, subscriptions, filters: FilterCache::default(), pace: Pace::default() }
+        Self {
+            replica,
+            subscriptions,
+            filters: FilterCache::default(),
+            pace: Pace::default(),
+            rivals: RivalCache::default(),
+        }
     }
 
     /// Returns true if a reader gets no messages for now. `client_id` is called only if the answer depends on it.
@@ -63,16 +63,12 @@ impl Gate {
     /// Returns the time after which the reader should ask again.
     pub(crate) fn admit(&self, reading: Reading<'_>, found: usize) -> Result<usize, Duration> {
         let Reading { group, topic, queue_id, .. } = reading;
-        match group.rate_limit().filter(|_| found > 0) {
-            // The lite topics of a parent have one turn together, because a receive looks at only some of them.
-            Some(limit) => self.pace.admit(
-                &group.name,
-                limit,
-                (topic, if is_child(queue_id) { 0 } else { queue_id }),
-                found,
-            ),
-            None => Ok(found),
-        }
+        let Some(limit) = group.rate_limit().filter(|_| found > 0) else { return Ok(found) };
+        // A receive looks at only some lite topics of a parent, and a turn of its own would put a low priority before a higher one.
+        let state = self.replica.state();
+        let has_one_turn = is_child(queue_id)
+            || state.topics.get(popped_topic(&group.name, topic)).is_some_and(|topic| topic.has_priorities());
+        self.pace.admit(&group.name, limit, (topic, if has_one_turn { 0 } else { queue_id }), found)
     }
 
     /// Returns true if the consumers of a consumer group disagree, or have just done so.
@@ -90,6 +86,11 @@ impl Gate {
         !is_retry_queue_of(group, topic)
             && self.subscriptions.is_unanimous(group)
             && !self.has_recorded_filters(group)
+            && !self.has_family(group)
+    }
+
+    fn has_family(&self, group: &str) -> bool {
+        self.replica.state().lanes.family_of(group).is_some()
     }
 
     /// Returns true if a consumer pulls a queue in order. Such a consumer has a lock.
@@ -101,7 +102,7 @@ impl Gate {
     pub(crate) fn sieve_of_pull(&self, reading: Reading<'_>, audience: &Audience) -> Sieve {
         let name = &reading.group.name;
         if audience.is_broadcasting() {
-            return Sieve::default();
+            return Sieve { ignores_lanes: self.has_family(name), ..Sieve::default() };
         }
         let own = audience.own.as_ref().map(|own| &own.shared);
         if is_retry_queue_of(name, reading.topic) {
@@ -111,16 +112,12 @@ impl Gate {
                 .map(|own| self.sieve_of_retries(name, RetryFilter::ByOrigin(own.clone())))
                 .unwrap_or_default();
         }
-        if !self.is_contested(name, audience) {
+        if !self.is_contested(name, audience) && !self.has_family(name) {
             return Sieve::default();
         }
         let reads_retries = own.is_some_and(|own| own.get(&retry_topic(name)).is_some());
-        let mut rivals =
-            self.rivals(reading, &audience.parties, reads_retries && !self.pulls_in_order(reading));
-        // Pull consumers can register one filter and pull with another. They are not their own rivals.
         let registered = own.and_then(|own| own.filter(reading.topic));
-        rivals.retain(|rival| Some(&rival.filter) != registered);
-        Sieve { rivals, retries: None }
+        self.sieve_of_topic(reading, registered, reads_retries && !self.pulls_in_order(reading))
     }
 
     pub(crate) fn sieve_of_pop(&self, reading: Reading<'_>, is_orderly: bool) -> Sieve {
@@ -131,9 +128,20 @@ impl Gate {
         if is_retry_queue_of(name, reading.topic) {
             return self.sieve_of_retries(name, RetryFilter::OfTopic(reading.filter.clone()));
         }
+        // The usual pop has the one filter that all consumers have registered.
         let parties =
             self.subscriptions.audience(name, None).map(|audience| audience.parties).unwrap_or_default();
-        Sieve { rivals: self.rivals(reading, &parties, !is_orderly), retries: None }
+        let is_own = |party: &Arc<Subscriptions>| {
+            party.filter(reading.topic).is_none_or(|filter| filter == reading.filter)
+        };
+        if parties.len() <= 1
+            && parties.iter().all(is_own)
+            && !self.has_recorded_filters(name)
+            && !self.has_family(name)
+        {
+            return Sieve::default();
+        }
+        self.sieve_of_topic(reading, None, !is_orderly)
     }
 
     fn is_upgraded(&self) -> bool {
@@ -151,50 +159,43 @@ impl Gate {
 
     /// Until an upgrade is finished, retries are not filtered, because one that nobody takes would block its queue.
     fn sieve_of_retries(&self, group: &str, filter: RetryFilter) -> Sieve {
-        Sieve { rivals: Vec::new(), retries: self.is_upgraded().then(|| (filter, self.deferral(group))) }
+        Sieve { retries: self.is_upgraded().then(|| (filter, self.deferral(group))), ..Sieve::default() }
     }
 
-    /// Returns the filters that the log has for a consumer group in a topic.
-    pub(crate) fn recorded_filters(&self, group: &str, topic: &str) -> Vec<RecordedFilter> {
-        let deployment = self.replica.state().deployments.get(group);
-        let recorded = deployment.iter().flat_map(|deployment| &deployment.filters);
-        let parse = |known: &ContestedFilter| {
-            let is_stand_in = known.is_stand_in();
-            let filter = match is_stand_in {
-                true => Filter::All,
-                false => self.filters.parse(&known.expression, Some(&known.expression_type)).ok()?,
-            };
-            Some(RecordedFilter { filter, departure: known.departure, is_stand_in })
-        };
-        recorded.filter(|known| known.topic == topic).filter_map(parse).collect()
+    /// Returns all filters that count for a consumer group in a topic, whether or not their consumers have registered here.
+    pub(crate) fn rivals(&self, group: &str, topic: &str) -> Arc<[Rival]> {
+        self.rivals.get(self.replica.state(), &*self.subscriptions, &self.filters, group, topic)
+    }
+
+    /// Returns true if another member of a family subscribes to a topic, and so may want this member's messages there.
+    pub(crate) fn is_wanted_by_relatives(&self, family: &Family, member: &str, topic: &str) -> bool {
+        let is_wanting =
+            |rival: &Rival| rival.relative.as_ref().is_some_and(|other| family.may_want_from(other, member));
+        self.rivals(member, topic).iter().any(|rival| rival.is_current() && is_wanting(rival))
     }
 
     /// `may_retry` is true if the reader's messages may arrive later as retries.
-    fn rivals(&self, reading: Reading<'_>, parties: &[Arc<Subscriptions>], may_retry: bool) -> Vec<Rival> {
+    fn sieve_of_topic(&self, reading: Reading<'_>, registered: Option<&Filter>, may_retry: bool) -> Sieve {
         let Reading { group, topic, queue_id, filter: own } = reading;
-        let running: Vec<_> = parties.iter().filter_map(|party| party.filter(topic)).collect();
-        let mut filters = self.recorded_filters(&group.name, topic);
-        filters.retain(|known| !running.contains(&&known.filter));
-        filters.extend(running.into_iter().filter(|filter| *filter != own).map(|filter| RecordedFilter {
-            filter: filter.clone(),
-            departure: None,
-            is_stand_in: false,
-        }));
-        let is_child = || {
-            let kind = QueueKind::of(self.replica.state(), topic, queue_id);
-            matches!(kind, QueueKind::LiteTopic | QueueKind::LightQueue)
+        if *own == Filter::All {
+            return Sieve::default();
+        }
+        let list = self.rivals(&group.name, topic);
+        if list.iter().all(|rival| rival.filter == *own) {
+            return Sieve::default();
+        }
+        let kind = QueueKind::of(self.replica.state(), topic, queue_id);
+        // The messages of children have no retries.
+        let is_child = matches!(kind, QueueKind::LiteTopic | QueueKind::LightQueue);
+        let deferral = self.deferral(&group.name);
+        let rivals = Rivals {
+            list,
+            registered: registered.cloned(),
+            of_running: if is_child || !may_retry { Verdict::Wait } else { deferral },
+            of_absent: if is_child { Verdict::Pass } else { deferral },
+            // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.
+            of_stand_in: if is_child { Verdict::Wait } else { deferral },
         };
-        let others = filters.into_iter().filter(|known| known.filter != *own);
-        let rivals = others.filter_map(|RecordedFilter { filter, departure, is_stand_in }| {
-            let verdict = match departure {
-                // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.
-                None if is_child() || !may_retry && !is_stand_in => Verdict::Wait,
-                // The messages of children have no retries, and there is no consumer left to wait for.
-                Some(_) if is_child() => return None,
-                _ => self.deferral(&group.name),
-            };
-            Some(Rival { filter, below: departure.map_or(u64::MAX, |left| left.physical_offset), verdict })
-        });
-        rivals.collect()
+        Sieve { rivals: Some(rivals), ..Sieve::default() }
     }
 }

@@ -11,9 +11,13 @@ use raftmq_world::hash::{HashMap, hash_of};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// Unused time is kept for this long, because readers come for their turns with a delay.
-const BURST_TIME: Duration = Duration::from_millis(300);
-/// One delivery has the messages of at most this time, but at least one message.
+/// Unused time is kept for at least this long, because readers come for their turns with a delay.
+const BURST_TIME_MIN: Duration = Duration::from_millis(300);
+/// A consumer that works on a whole batch asks seldom, so the time of one batch is kept too, up to this time.
+const BURST_TIME_MAX: Duration = Duration::from_secs(2);
+/// The usual size of a batch.
+const BATCH_MESSAGES: usize = 32;
+/// One delivery has the messages of the unused time and of at most this much more, but at least one message.
 const DELIVERY_TIME_MAX: Duration = Duration::from_millis(50);
 /// A turn that has not been taken for this long is lost.
 const TURN_TIME: Duration = Duration::from_secs(2);
@@ -82,8 +86,11 @@ impl Schedule {
             Some(turn) => turn,
             None if self.booked_until > now + BOOKED_TIME_MAX => return Err(BOOKED_TIME_MAX),
             None => {
-                let begin = self.booked_until.max(now.checked_sub(BURST_TIME).unwrap_or(now));
-                let count = wanted.min((rate * DELIVERY_TIME_MAX.as_secs_f64()) as usize).max(1);
+                let batch_time = Duration::try_from_secs_f64(wanted.max(BATCH_MESSAGES) as f64 / rate);
+                let kept = batch_time.unwrap_or(Duration::MAX).clamp(BURST_TIME_MIN, BURST_TIME_MAX);
+                let begin = self.booked_until.max(now.checked_sub(kept).unwrap_or(now));
+                let time = now.saturating_duration_since(begin) + DELIVERY_TIME_MAX;
+                let count = wanted.min((rate * time.as_secs_f64()) as usize).max(1);
                 self.booked_until = begin + Duration::from_secs_f64(count as f64 / rate);
                 (begin, count)
             }
@@ -196,6 +203,16 @@ mod tests {
             assert!(all.abs_diff(limit * 10) <= limit / 2, "{all} messages at the limit {limit}");
             let least = counts.iter().min().unwrap();
             assert!(*least as u64 * 2 >= all / u64::from(queues), "{counts:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn consumer_of_batches_that_stays_below_the_limit_gets_whole_batches() {
+        let pace = Pace::default();
+        pace.admit("G", 20, ("T", 0), 32).unwrap();
+        for _ in 0..5 {
+            tokio::time::advance(Duration::from_millis(2200)).await;
+            assert_eq!(pace.admit("G", 20, ("T", 0), 32), Ok(32));
         }
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 
+use super::rivals::{Presence, Rival};
 use crate::clients::Subscriptions;
 use crate::consume::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
@@ -25,13 +26,30 @@ pub(crate) enum Verdict {
     Wait,
 }
 
-/// The filter of other consumers of the reader's consumer group.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Rival {
-    pub(super) filter: Filter,
-    /// The filter counts for the messages before this physical offset.
-    pub(super) below: u64,
-    pub(super) verdict: Verdict,
+/// The other filters that count for one reader.
+#[derive(Clone, Debug)]
+pub(super) struct Rivals {
+    pub(super) list: Arc<[Rival]>,
+    /// Pull consumers can register one filter and pull with another. They are not their own rivals.
+    pub(super) registered: Option<Filter>,
+    /// The verdict for a message that a running consumer of the reader's consumer group wants.
+    pub(super) of_running: Verdict,
+    /// The verdict for a message that is owed without a consumer to wait for.
+    pub(super) of_absent: Verdict,
+    /// The verdict for a message that an unknown filter may match.
+    pub(super) of_stand_in: Verdict,
+}
+
+impl Rivals {
+    fn verdict_of(&self, rival: &Rival) -> Verdict {
+        match rival.presence {
+            _ if rival.relative.is_some() => self.of_absent,
+            _ if self.registered.as_ref() == Some(&rival.filter) => Verdict::Pass,
+            Presence::Running => self.of_running,
+            Presence::Departed(_) => self.of_absent,
+            Presence::StandIn => self.of_stand_in,
+        }
+    }
 }
 
 /// The retries that a reader takes.
@@ -44,21 +62,27 @@ pub(super) enum RetryFilter {
 }
 
 /// The rules for one read besides the reader's own filter.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Sieve {
-    pub(super) rivals: Vec<Rival>,
+    pub(super) rivals: Option<Rivals>,
+    /// True for a broadcasting consumer in a family. It gets every message, because nobody could hand one back to it.
+    pub(super) ignores_lanes: bool,
     /// Set for a retry queue, together with the verdict for the retries that the reader does not take.
     pub(super) retries: Option<(RetryFilter, Verdict)>,
 }
 
 impl Sieve {
     pub(crate) fn none() -> &'static Self {
-        static NONE: Sieve = Sieve { rivals: Vec::new(), retries: None };
+        static NONE: Sieve = Sieve { rivals: None, ignores_lanes: false, retries: None };
         &NONE
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.rivals.is_empty() && self.retries.is_none()
+        self.rivals.is_none() && self.retries.is_none() && !self.ignores_lanes
+    }
+
+    pub(crate) fn ignores_lanes(&self) -> bool {
+        self.ignores_lanes
     }
 }
 
@@ -106,7 +130,11 @@ impl Judge<'_> {
             TagsCodeMatch::Yes if self.family.is_none() && self.sieve.retries.is_none() => {
                 Some(Verdict::Take)
             }
-            TagsCodeMatch::No if self.sieve.rivals.iter().all(is_excluded) => Some(Verdict::Pass),
+            TagsCodeMatch::No
+                if self.sieve.rivals.iter().flat_map(|rivals| &*rivals.list).all(is_excluded) =>
+            {
+                Some(Verdict::Pass)
+            }
             _ => None,
         }
     }
@@ -119,10 +147,9 @@ impl Judge<'_> {
             return Verdict::Pass;
         }
         if !self.filter.matches_record(&record, work) {
-            let position = record.physical_offset().cast_unsigned();
-            let rivals = self.sieve.rivals.iter().filter(|rival| position < rival.below);
-            let matching = rivals.filter(|rival| rival.filter.matches_record(&record, work));
-            return matching.map(|rival| rival.verdict).max().unwrap_or(Verdict::Pass);
+            let Some(rivals) = &self.sieve.rivals else { return Verdict::Pass };
+            let wanting = rivals.list.iter().filter(|rival| rival.wants(self.family, &record, work));
+            return wanting.map(|rival| rivals.verdict_of(rival)).max().unwrap_or(Verdict::Pass);
         }
         let Some((retries, otherwise)) = &self.sieve.retries else { return Verdict::Take };
         let takes = match retries {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
-use raftmq_message::topic::SCHEDULE_TOPIC;
+use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic};
 use raftmq_raft::{Change, Purpose};
 
 use super::retries::Retries;
@@ -118,10 +118,13 @@ impl Redelivery {
     }
 }
 
-/// Returns the attempts that the copy of a message states. Only a retry has used up any.
+/// Returns the attempts that the copy of a message states. Only a retry or a dead letter has used up any.
 fn history<'a>(queue: &PopQueue, recipient: &'a str, record: &RecordView<'_>) -> FailedDelivery<'a> {
     let of_retry = FailedDelivery::of_retry(recipient, record);
-    match is_retry_queue_of(&queue.group, &queue.topic) || queue.topic == SCHEDULE_TOPIC {
+    match is_retry_queue_of(&queue.group, &queue.topic)
+        || queue.topic == SCHEDULE_TOPIC
+        || queue.topic == dlq_topic(&queue.group)
+    {
         true => of_retry,
         false => FailedDelivery { attempts: 0, interruptions: 0, ..of_retry },
     }

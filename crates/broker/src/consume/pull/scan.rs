@@ -304,7 +304,10 @@ pub(crate) fn find(
     let state = replica.state();
     loop {
         let version = state.lanes.version();
-        let family = state.lanes.family_of(search.group).filter(|_| !is_retry_queue(search.topic));
+        let family = state
+            .lanes
+            .family_of(search.group)
+            .filter(|_| !is_retry_queue(search.topic) && !search.sieve.ignores_lanes());
         let QueueSearch { group, filter, sieve, .. } = *search;
         let judge = Judge { state, group, filter, sieve, family: family.as_deref() };
         let found = find_in_queue(replica, search, judge, reach);

@@ -90,7 +90,7 @@ pub(super) fn contested_filters(
     filters
 }
 
-/// Removes each departed filter once the consumer group has passed all that was owed to it, and the running filter of a topic
+/// Removes each departed filter once the consumer group and its family have passed all that was owed to it, and the running filter of a topic
 /// once it is the only one. With `keeps_last`, the filters that have run last stay.
 pub(super) async fn forget_passed_filters<C: Connection>(
     parts: &StewardParts<'_, C>,
@@ -110,7 +110,7 @@ pub(super) async fn forget_passed_filters<C: Connection>(
             Some(left.physical_offset)
         };
         for end in BTreeSet::from_iter(filters.iter().filter_map(end_of)) {
-            if !parts.has_passed(group, &topic, end).await? {
+            if !parts.family_has_passed(group, &topic, end).await? {
                 break;
             }
             filters.retain(|known| end_of(known) != Some(end));

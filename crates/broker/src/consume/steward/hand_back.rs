@@ -1,19 +1,20 @@
-//! Hands the messages of an ended lane back to its base group.
+//! Defers the messages of a family that their owner will not read: those of an ended lane, and those in a topic to which only
+//! other members subscribe.
 //!
-//! An ended lane stays the owner of its messages. The steward passes over them in the lane's place and defers them, and
-//! `release.rs` then delivers the deferred messages of an ended lane to the base group. So it does not matter whether the base
-//! group has passed these messages already, and its consumers get only what they subscribe to.
+//! The owner of a message never changes. The steward passes over the messages in the owner's place and defers them, and
+//! `release.rs` then delivers them to a member that subscribes. So it does not matter whether that member has passed these
+//! messages already.
 
 use std::ops::Range;
 
 use raftmq_message::RecordView;
+use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 
 use super::parts::StewardParts;
 use super::release::Takers;
 use crate::clients::Connection;
 use crate::consume::deploy::Gate;
-use crate::consume::filter::Filter;
 use crate::consume::owed::{MESSAGES_PER_ENTRY_MAX, Retries, topics_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
@@ -34,7 +35,7 @@ pub(super) async fn hand_back<C: Connection>(
     let takers = Takers::of(parts, base);
     let deferred = state.deferred.of_group(lane);
     let mut has_more = false;
-    for topic in topics_of(parts.replica, lane) {
+    for topic in topics_of(parts.replica, lane).into_iter().filter(|topic| *topic != dlq_topic(lane)) {
         let is_needed = state.lanes.family_of(lane).is_some()
             || is_retry_queue_of(lane, &topic)
             || deferred.iter().any(|(queue, _)| queue.topic == topic);
@@ -50,15 +51,21 @@ pub(super) async fn hand_back<C: Connection>(
     Ok(has_more)
 }
 
-/// Returns the filters of which a lane's message has to match one to stay owed: the running and the recorded ones of the base
-/// group, and the last ones of the lane. It is empty if nobody knows what the consumers want.
-fn wanted_by(gate: &Gate, queue: &PopQueue, takers: &Takers) -> Vec<Filter> {
-    let recorded = [&queue.group, takers.group()].map(|group| gate.recorded_filters(group, &queue.topic));
-    let recorded = recorded.into_iter().flatten().map(|known| known.filter);
-    recorded.chain(takers.filters_of(&queue.topic).cloned()).collect()
+/// Deals with the next messages of a running member in a topic that it does not read. Returns true if more are left.
+pub(super) async fn pass_unread_topic<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &mut Leadership,
+    member: &str,
+    topic: &str,
+) -> Result<bool, Error> {
+    let mut has_more = false;
+    for queue in parts.retries.queues_of(member, topic) {
+        has_more |= pass_next(parts, leadership, queue, &Takers::default()).await?;
+    }
+    Ok(has_more)
 }
 
-/// Looks at the first of the `unread` messages of a lane. Returns the offsets of those that stay owed, and the offset after the
+/// Looks at the first of the `unread` messages of a member. Returns the offsets of those that stay owed, and the offset after the
 /// last one that it has looked at. May block on the disk.
 fn find_owed(
     retries: &Retries,
@@ -71,21 +78,28 @@ fn find_owed(
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
     let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
     let family = state.lanes.family_of(&queue.group);
+    let has_ended = state.groups.get(&queue.group).is_some_and(|group| group.is_ended_lane());
     let own_end = match family.as_ref().and_then(|family| family.end_of(&queue.group)) {
-        _ if is_retry => unread.end,
-        Some(end) => reader.offset_from(end)?.min(unread.end),
-        None => unread.start,
+        Some(end) if !is_retry => reader.offset_from(end)?.min(unread.end),
+        None if !is_retry && family.is_none() => unread.start,
+        _ => unread.end,
     };
     // A message that no known filter matches is passed for good, so the filters of the base group have to be known first.
-    if !is_retry && unread.start < own_end && !takers.are_complete(state) {
+    if has_ended && !is_retry && unread.start < own_end && !takers.are_complete(state) {
         return Ok((Vec::new(), unread.start));
     }
-    let filters = wanted_by(gate, queue, takers);
+    let rivals = gate.rivals(&queue.group, &queue.topic);
+    let is_wanted = |record: &RecordView<'_>| {
+        let mut popped = takers.filters_of(&queue.topic).peekable();
+        rivals.is_empty() && popped.peek().is_none()
+            || popped.any(|filter| filter.matches_record(record, &mut 0))
+            || rivals.iter().any(|rival| rival.wants(family.as_deref(), record, &mut 0))
+    };
     let is_owed = |record: RecordView<'_>| match is_retry {
         true => addressee(&record) == Some(&queue.group),
         false => {
             family.as_ref().is_some_and(|family| family.owner_of(&record, &mut 0) == queue.group)
-                && (filters.is_empty() || filters.iter().any(|filter| filter.matches_record(&record, &mut 0)))
+                && is_wanted(&record)
         }
     };
     let end =
@@ -100,7 +114,7 @@ fn find_owed(
     Ok((owed, if end < own_end { end } else { unread.end }))
 }
 
-/// Defers the next unread messages of one queue, and moves the lane's cursor beyond them. Returns true if more are left.
+/// Defers the next unread messages of one queue, and moves their owner's cursor beyond them. Returns true if more are left.
 async fn pass_next<C: Connection>(
     parts: &StewardParts<'_, C>,
     leadership: &mut Leadership,

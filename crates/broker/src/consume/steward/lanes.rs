@@ -1,4 +1,5 @@
-//! The steward's work for lanes: it gives them their offsets, ends those that are idle, and forgets their old rules.
+//! The steward's work for lanes: it gives them their offsets, ends those that are idle, serves the topics that only
+//! some members of a family read, and forgets their old rules.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,10 +8,13 @@ use std::time::Duration;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
-use super::hand_back::hand_back;
+use super::hand_back::{hand_back, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::StewardParts;
+use super::take_over::{take_dead_letters, take_deferred};
 use crate::clients::Connection;
+use crate::consume::deploy::{Presence, Rival};
+use crate::consume::readers::Protocol;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::GroupChange;
@@ -63,15 +67,16 @@ impl LaneKeeper {
         let family = parts.replica.state().lanes.family_of(name);
         let topics = family.as_ref().map(|_| topics_of_lane(parts, lane.base, name)).unwrap_or_default();
         for topic in &topics {
-            let lane = name.clone();
-            let of_topic = topic.name.clone();
-            let start = move |queues: &QueueLookup, id| queues.lane_start(&lane, &of_topic, id).unwrap_or(0);
-            parts.begin_queues(leadership, name, topic, start).await?;
+            begin_at_lane(parts, leadership, name, name, topic).await?;
         }
         let used_at = self.used_at.entry((name.clone(), lane.has_ended)).or_insert_with(Instant::now);
         if lane.has_ended {
             let is_due = used_at.elapsed() >= LAST_COMMIT_WAIT && parts.replica.state().groups.has(lane.base);
-            return Ok(is_due && hand_back(parts, leadership, name, lane.base).await?);
+            if !is_due {
+                return Ok(false);
+            }
+            let has_more = Box::pin(hand_back(parts, leadership, name, lane.base)).await?;
+            return Ok(Box::pin(take_dead_letters(parts, leadership, name, lane.base)).await? || has_more);
         }
         // The consumers do not connect to a broker group that has none of their topics.
         if topics.is_empty() || !parts.clients.consumer_ids(name).is_empty() {
@@ -98,6 +103,62 @@ fn topics_of_lane<C: Connection>(parts: &StewardParts<'_, C>, base: &str, lane: 
     topics
 }
 
+/// Returns true if the filters of a member are known, and none of them is for this topic.
+fn leaves_unread<C: Connection>(parts: &StewardParts<'_, C>, member: &str, topic: &str) -> bool {
+    let is_known =
+        parts.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty());
+    let is_read = [Protocol::Pull, Protocol::Pop]
+        .into_iter()
+        .any(|protocol| parts.offsets.readers.reads(protocol, member, topic));
+    let rivals = parts.gate.rivals(member, topic);
+    let has_left =
+        |rival: &Rival| rival.relative.is_some() || matches!(rival.presence, Presence::Departed(_));
+    is_known && !is_read && rivals.iter().all(has_left)
+}
+
+/// Defers the next messages that running members own in topics to which only other members subscribe. Returns true if more
+/// are left.
+pub(super) async fn serve_unread_topics<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &mut Leadership,
+    family: &Family,
+) -> Result<bool, Error> {
+    let base = &family.base;
+    for lane in family.sharers().filter(|member| member != base).collect::<Vec<_>>() {
+        // Any other start position is one that only a consumer of the base group can choose.
+        for topic in parts.topics_of(lane) {
+            if parts.clients.starts_at_queue_end(lane, &topic.name) && leaves_unread(parts, base, &topic.name)
+            {
+                Box::pin(begin_at_lane(parts, leadership, base, lane, &topic)).await?;
+            }
+        }
+    }
+    let mut has_more = false;
+    for member in [base.as_str()].into_iter().chain(family.running_lanes()).collect::<Vec<_>>() {
+        for topic in parts.topics_of(member) {
+            let name = &topic.name;
+            if leaves_unread(parts, member, name) && parts.gate.is_wanted_by_relatives(family, member, name) {
+                has_more |= Box::pin(pass_unread_topic(parts, leadership, member, name)).await?;
+            }
+        }
+    }
+    Ok(has_more)
+}
+
+/// Gives a member its missing offsets in a topic, at the position where a lane has begun.
+async fn begin_at_lane<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &Leadership,
+    member: &str,
+    lane: &str,
+    topic: &Topic,
+) -> Result<(), Error> {
+    let lane = lane.to_owned();
+    let name = topic.name.clone();
+    let start = move |queues: &QueueLookup, id| queues.lane_start(&lane, &name, id).unwrap_or(0);
+    parts.begin_queues(leadership, member, topic, start).await
+}
+
 /// Lets the table forget the next ended lane or old rule of a family, once the whole family has passed its messages.
 pub(super) async fn forget_passed_rules<C: Connection>(
     parts: &StewardParts<'_, C>,
@@ -105,20 +166,26 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     family: &Family,
 ) -> Result<(), Error> {
     let Some(before) = family.next_to_forget() else { return Ok(()) };
-    for lane in family.lanes() {
-        // The base group may still subscribe to the topic of such messages, and must not read them there as well.
-        let is_forgotten = family.end_of(lane).is_some_and(|end| end <= before);
-        if is_forgotten && !parts.replica.state().deferred.of_group(lane).is_empty() {
-            return Ok(());
-        }
-        for topic in topics_of_lane(parts, &family.base, lane) {
-            if !parts.has_passed(lane, &topic.name, before).await? {
+    for member in family.members().collect::<Vec<_>>() {
+        let is_running = family.end_of(member).is_none();
+        for topic in if member == family.base {
+            parts.topics_of(member)
+        } else {
+            topics_of_lane(parts, &family.base, member)
+        } {
+            // A topic that the whole family has dropped would hold the lane for good.
+            let is_dropped = is_running
+                && leaves_unread(parts, member, &topic.name)
+                && !parts.gate.is_wanted_by_relatives(family, member, &topic.name);
+            if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
                 return Ok(());
             }
         }
     }
-    for topic in parts.topics_of(&family.base) {
-        if !parts.has_passed(&family.base, &topic.name, before).await? {
+    let forgotten: Vec<_> =
+        family.lanes().filter(|lane| family.end_of(lane).is_some_and(|end| end <= before)).collect();
+    for lane in forgotten {
+        if !Box::pin(take_deferred(parts, leadership, lane, &family.base)).await? {
             return Ok(());
         }
     }

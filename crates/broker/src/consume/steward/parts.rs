@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
@@ -40,7 +41,10 @@ impl<C: Connection> StewardParts<'_, C> {
     pub(super) fn topics_of(&self, group: &str) -> Vec<Arc<Topic>> {
         let mut names: BTreeSet<_> = topics_of(self.replica, group);
         names.extend(self.clients.subscribed_topics(group));
-        names.retain(|name| !is_retry_queue(name) && !is_bound(self.replica, group, name));
+        let dead_letters = dlq_topic(group);
+        names.retain(|name| {
+            !is_retry_queue(name) && *name != dead_letters && !is_bound(self.replica, group, name)
+        });
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }
 
@@ -64,6 +68,26 @@ impl<C: Connection> StewardParts<'_, C> {
             Ok(replica.store().dispatched_physical_offset() >= physical_offset)
         };
         self.replica.read(read).await?.map_err(|error: StoreError| error.into())
+    }
+
+    /// Like [`Self::has_passed`], for a consumer group and those members of its family that have begun the topic.
+    pub(super) async fn family_has_passed(
+        &self,
+        group: &str,
+        topic: &str,
+        physical_offset: u64,
+    ) -> Result<bool, Error> {
+        let state = self.replica.state();
+        let family = state.lanes.family_of(group);
+        let others = family.iter().flat_map(|family| family.members());
+        let others: Vec<_> =
+            others.filter(|other| *other != group && state.offsets.has_begun(other, topic)).collect();
+        for member in others {
+            if !self.has_passed(member, topic, physical_offset).await? {
+                return Ok(false);
+            }
+        }
+        self.has_passed(group, topic, physical_offset).await
     }
 
     /// Gives a consumer group an offset in each queue of a topic in which it has none. `start` may block on the disk.

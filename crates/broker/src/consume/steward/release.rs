@@ -1,5 +1,5 @@
 //! Delivers deferred messages as retries, as soon as every consumer that could get such a retry would take it. Those of
-//! an ended lane go to its base group.
+//! an ended lane go to its base group, and those to which their owner does not subscribe go to a member of its family that does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,31 +17,30 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::origin_topic;
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_names::{Pair, is_retry_queue_of};
+use crate::queue::retry_names::{Pair, is_retry_queue, is_retry_queue_of};
 use crate::replica::Replica;
-use crate::state::{Deferred, DeferredCommand, PopQueue, State};
+use crate::state::{Deferred, DeferredCommand, Family, PopQueue, State};
 
 /// The running consumers of a consumer group that can get retries.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Takers {
     group: String,
     parties: Arc<[Arc<Subscriptions>]>,
-    /// The topics that are popped now, each with the filter of its last pop.
-    pops: BTreeMap<String, Filter>,
+    /// The topics that are popped now, each with the filter of its last pop unless a party has registered that filter. So
+    /// versions that pop in turns change nothing here.
+    pops: BTreeMap<String, Option<Filter>>,
 }
 
 impl Takers {
     pub(super) fn of<C: Connection>(parts: &StewardParts<'_, C>, group: &str) -> Self {
         let audience = parts.clients.audience(group, None).filter(|audience| !audience.is_broadcasting());
-        Self {
-            group: group.to_owned(),
-            parties: audience.map(|audience| audience.parties).unwrap_or_default(),
-            pops: parts.offsets.readers.pop_filters(group),
-        }
-    }
-
-    pub(super) fn group(&self) -> &str {
-        &self.group
+        let parties = audience.map(|audience| audience.parties).unwrap_or_default();
+        let unregistered = |(topic, filter): (String, Filter)| {
+            let is_registered = parties.iter().any(|party| party.filter(&topic) == Some(&filter));
+            (topic, (!is_registered).then_some(filter))
+        };
+        let pops = parts.offsets.readers.pop_filters(group).into_iter().map(unregistered).collect();
+        Self { group: group.to_owned(), parties, pops }
     }
 
     /// Returns false if there are no consumers, or if the log has a disagreement of which this leader knows only one side yet.
@@ -57,7 +56,10 @@ impl Takers {
 
     /// Returns the filters with which the consumers read a topic.
     pub(super) fn filters_of(&self, topic: &str) -> impl Iterator<Item = &Filter> {
-        self.parties.iter().filter_map(move |party| party.filter(topic)).chain(self.pops.get(topic))
+        self.parties
+            .iter()
+            .filter_map(move |party| party.filter(topic))
+            .chain(self.pops.get(topic).into_iter().flatten())
     }
 
     /// Returns the queue from which the consumers read the retries of a topic.
@@ -103,22 +105,31 @@ impl Takers {
 }
 
 /// The deferred messages of one queue that the present consumers are known not to take.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Rejected {
     below: u64,
     count: u64,
+    /// The filters of the holder at that time, if the recipient only gets what these reject.
+    preferred: Vec<Filter>,
 }
 
 #[derive(Default)]
-struct GroupProgress {
+struct Progress {
     takers: Takers,
     /// By topic and queue id.
     rejected: BTreeMap<(String, u32), Rejected>,
 }
 
-/// Remembers during one term which deferred messages need not be read again.
+/// A consumer group that may get the deferred messages of another one, or its own.
+struct Recipient {
+    name: String,
+    /// Set if it gets only the messages that the holder, a member of this family, does not subscribe to.
+    in_place_of: Option<Arc<Family>>,
+}
+
+/// Remembers during one term which deferred messages need not be read again, by their holder and their recipient.
 #[derive(Default)]
-pub(super) struct Releases(BTreeMap<String, GroupProgress>);
+pub(super) struct Releases(BTreeMap<String, BTreeMap<String, Progress>>);
 
 impl Releases {
     /// Returns the consumer groups that have deferred messages, and forgets the others.
@@ -135,46 +146,95 @@ impl Releases {
         leadership: &mut Leadership,
         group: &str,
     ) -> Result<bool, Error> {
-        let deferred = &parts.replica.state().deferred;
-        let Some(settings) = parts.replica.state().groups.get(group) else { return Ok(false) };
-        let recipient = settings.lane().filter(|lane| lane.has_ended).map_or(group, |lane| lane.base);
+        let state = parts.replica.state();
+        let Some(settings) = state.groups.get(group) else { return Ok(false) };
+        remove_expired(parts.replica, leadership, group).await?;
+        let heir = settings.lane().filter(|lane| lane.has_ended).map(|lane| lane.base);
+        let mut recipients = vec![Recipient { name: heir.unwrap_or(group).to_owned(), in_place_of: None }];
+        if let Some(family) = state.lanes.family_of(group).filter(|_| heir.is_none()) {
+            let others = family.sharers().filter(|other| *other != group);
+            recipients.extend(
+                others.map(|name| Recipient { name: name.to_owned(), in_place_of: Some(family.clone()) }),
+            );
+        }
+        let progress = self.0.entry(group.to_owned()).or_default();
+        progress.retain(|name, _| recipients.iter().any(|recipient| recipient.name == *name));
+        let mut has_more = false;
+        for recipient in &recipients {
+            let progress = progress.entry(recipient.name.clone()).or_default();
+            has_more |= Box::pin(progress.advance(parts, leadership, group, recipient)).await?;
+        }
+        Ok(has_more)
+    }
+}
+
+async fn remove_expired(replica: &Replica, leadership: &Leadership, group: &str) -> Result<(), Error> {
+    for (queue, offsets) in replica.state().deferred.of_group(group) {
+        let first = QueueReader::new(replica, &queue.topic, queue.queue_id).unexpired().start;
+        if offsets.within(0..first).next().is_some() {
+            let expired = DeferredCommand::RemoveRange { queue, offsets: 0..first };
+            leadership.write(Entry::command::<Deferred>(Purpose::FreeingSpace, &expired)?).in_time().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the filters with which a consumer group reads a topic, or will when its consumers are back.
+fn own_filters<C: Connection>(parts: &StewardParts<'_, C>, group: &str, topic: &str) -> Vec<Filter> {
+    let rivals = parts.gate.rivals(group, topic);
+    let own = rivals.iter().filter(|rival| rival.relative.is_none() && rival.is_current());
+    own.map(|rival| rival.filter.clone()).collect()
+}
+
+impl Progress {
+    async fn advance<C: Connection>(
+        &mut self,
+        parts: &StewardParts<'_, C>,
+        leadership: &mut Leadership,
+        holder: &str,
+        Recipient { name: recipient, in_place_of }: &Recipient,
+    ) -> Result<bool, Error> {
         let takers = Takers::of(parts, recipient);
-        let GroupProgress { takers: known, rejected: progress } = self.0.entry(group.to_owned()).or_default();
-        if *known != takers {
+        if self.takers != takers {
             // The receives that wait show their filters when they look again.
             parts.topics_of(recipient).iter().for_each(|topic| parts.pops.wake(&topic.name));
-            progress.clear();
-            known.clone_from(&takers);
+            *self = Self { takers: takers.clone(), rejected: BTreeMap::new() };
         }
         let mut has_more = false;
-        for (queue, offsets) in deferred.of_group(group) {
-            let first = QueueReader::new(parts.replica, &queue.topic, queue.queue_id).unexpired().start;
-            if offsets.within(0..first).next().is_some() {
-                let expired = DeferredCommand::RemoveRange { queue: queue.clone(), offsets: 0..first };
-                leadership
-                    .write(Entry::command::<Deferred>(Purpose::FreeingSpace, &expired)?)
-                    .in_time()
-                    .await?;
+        for (queue, offsets) in parts.replica.state().deferred.of_group(holder) {
+            // A retry stays with the member that has failed it.
+            if takers.is_empty() || in_place_of.is_some() && is_retry_queue(&queue.topic) {
+                continue;
             }
-            let rejected = progress.entry((queue.topic.clone(), queue.queue_id)).or_default();
-            if offsets.count_in(first..rejected.below) > rejected.count {
-                *rejected = Rejected::default();
+            let preferred =
+                in_place_of.as_ref().map(|_| own_filters(parts, holder, &queue.topic)).unwrap_or_default();
+            let rejected = self.rejected.entry((queue.topic.clone(), queue.queue_id)).or_default();
+            if offsets.count_in(0..rejected.below) > rejected.count || rejected.preferred != preferred {
+                *rejected = Rejected { preferred: preferred.clone(), ..Rejected::default() };
             }
             let next: Vec<_> =
-                offsets.within(first.max(rejected.below)..u64::MAX).take(MESSAGES_PER_ENTRY_MAX).collect();
-            if !next.is_empty() && !takers.is_empty() {
-                let takers = takers.clone();
-                let source = queue.clone();
-                let choose = move |retries: &Retries, replica: &Replica, record: &RecordView<'_>| {
-                    takers.choose(retries, replica, &source, record)
-                };
-                let redelivery = Redelivery::prepare(parts.retries, &queue, next, recipient, choose).await?;
-                let below = redelivery.end;
-                let count = offsets.count_in(first..below) - redelivery.done.len() as u64;
-                if release(parts, leadership, queue, recipient, redelivery).await? {
-                    *rejected = Rejected { below, count };
-                    has_more = true;
+                offsets.within(rejected.below..u64::MAX).take(MESSAGES_PER_ENTRY_MAX).collect();
+            if next.is_empty() {
+                continue;
+            }
+            let takers = takers.clone();
+            let source = queue.clone();
+            let family = in_place_of.clone();
+            let choose = move |retries: &Retries, replica: &Replica, record: &RecordView<'_>| {
+                let is_fenced =
+                    family.as_ref().is_some_and(|family| !family.may_pass_on(&source.group, record));
+                match is_fenced || preferred.iter().any(|filter| filter.matches_record(record, &mut 0)) {
+                    true => Choice::Keep,
+                    false => takers.choose(retries, replica, &source, record),
                 }
+            };
+            let redelivery = Redelivery::prepare(parts.retries, &queue, next, recipient, choose).await?;
+            let below = redelivery.end;
+            let count = offsets.count_in(0..below) - redelivery.done.len() as u64;
+            if release(parts, leadership, queue, recipient, redelivery).await? {
+                rejected.below = below;
+                rejected.count = count;
+                has_more = true;
             }
         }
         Ok(has_more)

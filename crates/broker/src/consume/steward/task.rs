@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::lanes::{LaneKeeper, forget_passed_rules};
+use super::drains::Drains;
+use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
 use super::parts::StewardParts;
 use super::release::Releases;
 use super::watch::Watch;
@@ -25,6 +26,7 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
     async fn lead(&self, mut leadership: Leadership) {
         let Self(parts) = self;
         let mut watch = Watch::new(parts.replica);
+        let mut drains = Drains::default();
         let mut releases = Releases::default();
         let mut keeper = LaneKeeper::new(parts.replica);
         let roster = Roster { replica: parts.replica, clients: parts.clients };
@@ -44,6 +46,9 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
                 for group in watch.groups(parts) {
                     finish(&group, Box::pin(watch.update(parts, &leadership, &group)).await.map(|()| false));
                 }
+                for group in drains.groups(watch.draining_groups()) {
+                    finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
+                }
                 for group in releases.groups(parts.replica) {
                     finish(&group, Box::pin(releases.advance(parts, &mut leadership, &group)).await);
                 }
@@ -51,6 +56,10 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
                     finish(&lane.name, Box::pin(keeper.advance(parts, &mut leadership, &lane)).await);
                 }
                 for family in parts.replica.state().lanes.all() {
+                    finish(
+                        &family.base,
+                        Box::pin(serve_unread_topics(parts, &mut leadership, &family)).await,
+                    );
                     let outcome = Box::pin(forget_passed_rules(parts, &mut leadership, &family)).await;
                     finish(&family.base, outcome.map(|()| false));
                 }

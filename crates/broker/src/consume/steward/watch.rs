@@ -76,9 +76,14 @@ impl Watch {
         let mut groups = parts.clients.disagreeing_groups();
         groups.extend(state.deployments.all().iter().map(|known| known.group.clone()));
         groups.extend(self.draining.1.iter().cloned());
-        groups.extend(state.lanes.all().iter().flat_map(|family| family.lanes()).map(str::to_owned));
+        groups.extend(state.lanes.all().iter().flat_map(|family| family.members()).map(str::to_owned));
         self.since.retain(|group, _| groups.contains(group));
         groups
+    }
+
+    /// Returns the consumer groups that were draining consumers at the last call of [`Self::groups`].
+    pub(super) fn draining_groups(&self) -> &[String] {
+        &self.draining.1
     }
 
     /// Brings the entry of one consumer group up to date.
@@ -102,13 +107,15 @@ impl Watch {
             let since_ms = before.disagreeing_since_ms;
             after.disagreeing_since_ms =
                 if parties.len() > 1 { since_ms.or(Some(now_ms)) } else { since_ms.filter(|_| !knows_all) };
-            // The end of a lane needs the last filters of its consumers, which have usually stopped by then.
-            let keeps_filters = group.lane().is_some() && state.lanes.family_of(name).is_some();
+            // The filters of a member count for its whole family, also while all its consumers are away.
+            let keeps_filters = state.lanes.family_of(name).is_some();
             // A broadcasting consumer may only be the first of its consumer group to register with a new leader.
             let has_only_broadcasters = is_broadcasting && knows_all;
             if !has_only_broadcasters && (keeps_filters || !group.is_ended_lane()) {
                 after.filters = contested_filters(&before.filters, parties, keeps_filters);
-                note_departures(parts.replica, &mut after.filters, parties, &mut clocks, knows_all);
+                if !keeps_filters || !parties.is_empty() {
+                    note_departures(parts.replica, &mut after.filters, parties, &mut clocks, knows_all);
+                }
             }
             for id in group.draining() {
                 let time = clocks.time_of(Waited::Consumer(id.to_owned()));

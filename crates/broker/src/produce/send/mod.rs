@@ -34,10 +34,13 @@ pub(crate) use records::SendLimits;
 pub use records::{
     BufferPosition, EncodedSend, MissingTarget, REGION_NAME, RecordBuffer, SendError, SendSettings,
 };
+pub use resend::resent_from;
 pub use send_back::SendBack;
 pub(crate) use send_back::{origin_message_id, origin_topic};
 
 use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::retry_topic;
 use raftmq_store::IndexFiles;
 
 use crate::consume::locks::QueueLockManager;
@@ -121,6 +124,27 @@ impl SendEncoder {
         out: &mut RecordBuffer,
     ) -> Result<EncodedSend, SendError> {
         resend::encode_resend(&self.settings, &self.replica, group, dead_letter, out)
+    }
+
+    /// Returns true if a dead letter is known to have been resent to the retries of its consumer group. May block on the disk.
+    pub(crate) fn has_resent(&self, group: &str, dead_letter: &RecordView<'_>) -> bool {
+        let Some(id) = dead_letter.property(names::UNIQ_KEY) else { return false };
+        let store = self.replica.store();
+        let stored_ms = (dead_letter.store_timestamp_ms(), i64::MAX);
+        let found = self.index.query_with_repair(
+            store,
+            (&retry_topic(group), id),
+            stored_ms,
+            DUPLICATE_CANDIDATES_MAX,
+        );
+        let position = dead_letter.physical_offset().cast_unsigned();
+        let is_copy =
+            |slice: &[u8]| RecordView::parse(slice).is_ok_and(|copy| resent_from(&copy) == Some(position));
+        found
+            .iter()
+            .flatten()
+            .filter_map(|at| store.record_at(*at))
+            .any(|record| is_copy(&record.into_slice()))
     }
 
     /// Appends a copy of another broker group's dead letter, or of its delayed message that is due at `due_ms`.

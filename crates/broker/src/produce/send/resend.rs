@@ -143,3 +143,10 @@ pub(super) fn encode_resend(
     };
     Ok(append_copy(settings, &redirect, parts, out)?)
 }
+
+/// Returns the physical offset of the dead letter of which a record is the resent copy.
+pub fn resent_from(record: &RecordView<'_>) -> Option<u64> {
+    // The retries of a copy inherit its properties, and so does a message that a client publishes again.
+    let is_copy = record.reconsume_times() == 0 && crate::queue::retry_names::addressee(record).is_some();
+    record.property(names::RESENT_FROM).filter(|_| is_copy)?.parse().ok()
+}

@@ -405,3 +405,17 @@ async fn drained_consumer_keeps_its_queues_until_it_has_finished_its_messages() 
     assert!(f.state.groups.get("G").unwrap().attributes.is_empty());
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drain_ends_with_its_process_although_the_next_one_has_the_same_id() {
+    let (f, _) = start_with(&["a"]).await;
+    let mut old = Puller::push(&f, "G", "fixed", &[("T", "*")]).await;
+    let drain = GroupChange { drain: vec!["fixed".into()], ..GroupChange::new("G") };
+    f.broker.context.broker.consumer_groups().change_group(&drain).await.unwrap();
+    f.wait_until(|f| f.broker.context.broker.drained_consumers("G") == ["fixed"]).await;
+    assert_eq!(old.pull("T", 0, 0).await, (vec![], 0));
+    drop(old);
+    let mut new = Puller::push(&f, "G", "fixed", &[("T", "*")]).await;
+    assert_eq!(new.collect("T", 0, 1).await, ["a"]);
+    f.stop().await;
+}

@@ -2,6 +2,8 @@
 
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_IDLE_MS, LANE_RULE};
 
+use raftmq_remoting::body::MessageModel;
+
 use super::deployments::{Puller, change, lag};
 use super::*;
 
@@ -109,38 +111,158 @@ async fn lanes_that_cannot_work_are_refused_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ended_lane_keeps_what_only_its_own_consumers_subscribed_to_until_the_base_group_does() {
+async fn base_group_keeps_what_only_an_ended_lane_subscribed_to_until_it_subscribes_too() {
     let (f, mut producer) = start_with(&["before"]).await;
     producer.call_ok(send("U", "before")).await;
     change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
     let mut stable = Puller::push(&f, "G", "stable", &[("T", "paid")]).await;
     let promoted = [("T", "paid || refund"), ("U", "*")];
     let canary = Puller::push(&f, "L", "canary", &promoted).await;
-    f.wait_until(|f| f.state.deployments.has("L") && f.state.offsets.get("L", "U", 0).is_some()).await;
+    f.wait_until(|f| f.state.deployments.has("L") && f.state.offsets.get("G", "U", 0).is_some()).await;
     producer.store(&["paid", "refund", "other"]).await;
     producer.call_ok(send("U", "added")).await;
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    let refusal = f.broker.context.broker.check_offset_copy("G", "renamed").unwrap_err();
+    assert!(refusal.to_string().contains("ended lane L"), "{refusal}");
     assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["paid"]);
     stable.commit("T", 4).await;
-    f.wait_until(|f| lag(f, "L") == 2).await;
-    assert_eq!(stable.pull("%RETRY%G", 1, 1500).await, (vec![], 1));
     assert!(delete(&f, "L").await.unwrap_err().contains("still has consumers"));
     assert!(f.broker.context.broker.check_offset_copy("G", "L").is_err());
-    assert!(
-        f.broker
-            .context
-            .broker
-            .check_offset_copy("G", "renamed")
-            .unwrap_err()
-            .to_string()
-            .contains("ended lane L")
-    );
+    f.wait_until(|f| f.state.lanes.all().is_empty() && lag(f, "L") == 0).await;
+    assert_eq!((f.state.deferred.count_of("G"), lag(&f, "G")), (2, 3), "one retry is not committed");
+    assert_eq!(stable.pull("%RETRY%G", 1, 1500).await, (vec![], 1));
     drop((stable, canary));
     let mut promoted = Puller::push(&f, "G", "promoted", &promoted).await;
     let mut bodies = promoted.collect("%RETRY%G", 1, 2).await;
     bodies.sort();
     assert_eq!(bodies, ["added", "refund"]);
-    assert_eq!(promoted.pull("U", 0, 0).await, (vec!["before".into()], 2));
+    assert_eq!(f.state.offsets.get("G", "U", 0), Some(2));
+    f.stop().await;
+}
+
+/// Starts a base group G and its lane L, whose consumers subscribe to T with these filters.
+async fn start_family(rule: &str, of_base: &str, of_lane: &str) -> (Fixture, Client, [Puller; 2]) {
+    let (f, producer) = start_with(&["before"]).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("T", of_base)]).await;
+    stable.commit("T", 1).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, rule)]).await.unwrap();
+    let canary = Puller::push(&f, "L", "canary", &[("T", of_lane)]).await;
+    let is_recorded = |f: &Fixture| ["G", "L"].iter().all(|group| f.state.deployments.has(group));
+    f.wait_until(|f| is_recorded(f) && f.state.offsets.get("L", "T", 0).is_some()).await;
+    (f, producer, [stable, canary])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn percentage_gives_a_message_to_the_side_that_subscribes() {
+    for (rule, of_base, of_lane, owner) in
+        [("100%", "paid || refund", "paid", 1), ("0%", "paid", "paid || refund", 0)]
+    {
+        let (f, mut producer, mut sides) = start_family(rule, of_base, of_lane).await;
+        producer.store(&["paid", "refund", "other"]).await;
+        assert_eq!(sides[owner].pull("T", 1, 0).await, (vec!["paid".into()], 4));
+        let retries = ["%RETRY%L", "%RETRY%G"][owner];
+        assert_eq!(sides[1 - owner].collect(retries, 0, 1).await, ["refund"]);
+        f.wait_until(|f| ["G", "L"].map(|group| f.state.deferred.count_of(group)) == [0, 0]).await;
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn filter_of_a_stopped_base_group_counts_for_its_lane_after_a_restart() {
+    let (f, _, sides) = start_family("100%", "paid || refund", "paid").await;
+    drop(sides);
+    let f = f.restart().await;
+    f.client().await.store(&["refund", "other"]).await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 3));
+    assert_eq!(f.state.deferred.count_of("L"), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expression_keeps_its_messages_from_the_base_group_and_claims_no_others() {
+    let (f, mut producer, [mut stable, mut canary]) = start_family("TAGS = 'test'", "test", "paid").await;
+    producer.store(&["test", "paid"]).await;
+    assert_eq!(stable.pull("T", 1, 0).await, (vec![], 3));
+    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 3));
+    assert_eq!(stable.pull("%RETRY%G", 0, 2000).await, (vec![], 0));
+    assert_eq!(["G", "L"].map(|group| f.state.deferred.count_of(group)), [0, 1]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canary_that_adds_a_topic_gets_all_its_new_messages() {
+    let (f, mut producer, [_stable, canary]) = start_family("0%", "*", "*").await;
+    drop(canary);
+    producer.call_ok(send("U", "added")).await;
+    let mut canary = Puller::push(&f, "L", "next", &[("T", "*"), ("U", "*")]).await;
+    assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["added"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_of_a_base_group_includes_its_lanes() {
+    let (f, mut producer, [_stable, mut canary]) = start_family("100%", "*", "*").await;
+    producer.store(&["a"]).await;
+    canary.commit("T", 2).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let first = raftmq_broker::consume::resets::OffsetTarget::Time(0);
+    f.broker.context.broker.resets().rewind_group_offsets("G", &topic, None, first).await.unwrap();
+    assert_eq!(["G", "L"].map(|group| f.state.offsets.get(group, "T", 0)), [Some(0); 2]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_takes_over_the_dead_letters_of_an_ended_lane() {
+    let (f, mut producer, [mut stable, mut canary]) = start_family("100%", "*", "*").await;
+    producer.store(&["poison"]).await;
+    let position = f.group.store().queue("T", 0).unwrap().get(1).unwrap().physical_offset.to_string();
+    let fields = [("group", "L"), ("offset", &position), ("delayLevel", "-1")];
+    producer.call_ok(Command::request(request::CONSUMER_SEND_MSG_BACK, fields.into_iter().collect())).await;
+    canary.commit("T", 2).await;
+    stable.commit("T", 2).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    drop(canary);
+    let dead_letters = |f: &Fixture| f.broker.context.broker.queues().offset_bounds("%DLQ%G", 0);
+    f.wait_until(|f| dead_letters(f) == (0, 1) && f.state.lanes.all().is_empty()).await;
+    delete(&f, "L").await.unwrap();
+    assert_eq!(dead_letters(&f), (0, 1));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orderly_consumer_waits_for_the_end_of_the_lanes_and_a_broadcaster_ignores_them() {
+    let (f, mut producer, _sides) = start_family("100%", "*", "*").await;
+    producer.store(&["a"]).await;
+    let broadcasting =
+        ConsumerData { message_model: MessageModel::Broadcasting, ..consumer("G", &[("T", "*", 1)]) };
+    let mut cache = f.client().await;
+    assert_eq!(cache.call_for_code(heartbeat("cache", broadcasting)).await, response::SUCCESS);
+    assert_eq!(RecordIter::new(&cache.call_ok(pull("T", 1, 0, "*")).await.body).count(), 1);
+
+    let locks = f.broker.context.broker.locks();
+    let holder = raftmq_broker::consume::locks::LockHolder { group: "G", client_id: "orderly" };
+    let queues = vec![("T".to_owned(), 0)];
+    assert!(locks.lock(holder, queues.clone()).await.unwrap_err().to_string().contains("the lane L"));
+    assert!(locks.waits_for_lanes("G"));
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    assert_eq!(locks.lock(holder, queues.clone()).await, Ok(queues));
+    assert!(!locks.waits_for_lanes("G"));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tool_can_write_back_the_attributes_that_it_has_read() {
+    let (f, mut tool, _sides) = start_family("5%", "*", "*").await;
+    let attributes = f.state.groups.get("L").unwrap().attributes.clone();
+    let read = SubscriptionGroupConfig {
+        group_name: "L".into(),
+        attributes: attributes.clone(),
+        ..Default::default()
+    };
+    tool.call_ok(put_group(&SubscriptionGroupConfig { retry_max_times: 5, ..read })).await;
+    let stored = f.state.groups.get("L").unwrap();
+    assert_eq!((stored.retry_max_times, &stored.attributes), (5, &attributes));
     f.stop().await;
 }
 

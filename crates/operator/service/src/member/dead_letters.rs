@@ -10,6 +10,7 @@ use raftmq_api::*;
 use raftmq_broker::archive::optional;
 use raftmq_broker::consume::owed::{light_backlogs, topic_of_child_copies};
 use raftmq_broker::consume::retry_queues::{RESEND_QUEUE_ID, addressee};
+use raftmq_broker::produce::send::resent_from;
 use raftmq_broker::produce::send::{RecordBuffer, SendError};
 use raftmq_broker::queue::message_search::{KeyQuery, find_archived};
 use raftmq_broker::queue::reader::QueueReader;
@@ -43,13 +44,6 @@ struct Copies {
     /// The cost of searching bodies, in the units of [`PAGE_WORK_MAX`].
     work: usize,
     report: Resent,
-}
-
-/// Returns the physical offset of the dead letter of which a record is the resent copy.
-fn resent_from(record: &RecordView<'_>) -> Option<u64> {
-    // The retries of a copy inherit its properties, and so does a message that a client publishes again.
-    let is_copy = record.reconsume_times() == 0 && addressee(record).is_some();
-    record.property(names::RESENT_FROM).filter(|_| is_copy)?.parse().ok()
 }
 
 pub(super) fn problem_of_resend(error: SendError) -> Problem {

@@ -248,6 +248,7 @@ impl LocalMember {
             lanes: self.lanes_of(name),
             drains: self.drains_of(&group),
             is_deferring_suspended: !self.state().deferred.has_room(name),
+            is_order_blocked_by_lanes: self.broker().locks().waits_for_lanes(name),
             topics_with_too_many_filters: self
                 .state()
                 .deployments

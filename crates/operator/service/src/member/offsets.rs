@@ -176,23 +176,29 @@ impl LocalMember {
                 lag_after,
             });
         }
-        if reset.queue.is_none() && !reset.rewind_only && self.broker().resets().skips_retries(&topic, target)
-        {
-            let mut waiting = self.retry_count(&reset.group, &topic.name)?;
-            for lane in self.broker().resets().owing_lanes(&reset.group) {
-                waiting += self.retry_count(&lane, &topic.name)?;
-                for QueueReset { queue, before, .. } in &effect.queues {
-                    // The later messages of the lane are in the lag of its base group too.
-                    let backlog = self.backlog(&lane, &topic.name, *queue);
-                    let passed = backlog.next..backlog.committed.and(*before).unwrap_or(0);
-                    let unread = self
-                        .broker()
-                        .count_of_lane(&lane, &topic.name, *queue, passed)
-                        .map_err(unreadable)?;
-                    effect.skipped += backlog.deferred() + backlog.in_flight() + unread;
-                    retries += backlog.in_flight();
-                }
+        let resets = self.broker().resets();
+        let skips_retries =
+            reset.queue.is_none() && !reset.rewind_only && resets.skips_retries(&topic, target);
+        let mut waiting = if skips_retries { self.retry_count(&reset.group, &topic.name)? } else { 0 };
+        for lane in resets.lanes_to_reset(&reset.group, &topic.name, skips_retries) {
+            waiting += if skips_retries { self.retry_count(&lane, &topic.name)? } else { 0 };
+            for QueueReset { queue, before, .. } in &effect.queues {
+                let of_lane = PopQueue { group: lane.clone(), topic: topic.name.clone(), queue_id: *queue };
+                let planned = resets.plan_move(&of_lane, target, reset.rewind_only).map_err(problem_of)?;
+                let backlog = self.backlog(&lane, &topic.name, *queue);
+                // The later messages of the lane are in the lag of its base group too.
+                let passed = backlog.next..backlog.committed.and(*before).unwrap_or(0).min(planned.offset);
+                let unread =
+                    self.broker().count_of_lane(&lane, &topic.name, *queue, passed).map_err(unreadable)?;
+                let in_flight = backlog
+                    .lag_below(planned.offset.min(backlog.next))
+                    .saturating_sub(planned.retried.len() as u64);
+                effect.skipped += in_flight + unread;
+                retries += in_flight;
+                deferred += backlog.deferred();
             }
+        }
+        if skips_retries {
             effect.skipped += deferred + waiting;
             retries += waiting;
         }

@@ -1,0 +1,175 @@
+//! [`Rival`]: a filter that makes a consumer group owed a message, although the reader's own filter may reject it.
+//!
+//! All readers of a topic in one consumer group share one list, so a read costs the same however many filters there are.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftmq_message::RecordView;
+use raftmq_world::hash::HashMap;
+use tokio::time::Instant;
+
+use crate::clients::{SubscriptionLookup, Subscriptions};
+use crate::consume::filter::Filter;
+use crate::consume::filter_cache::FilterCache;
+use crate::state::{Family, State};
+
+/// All lists are built anew after this time, which frees those that nobody uses any more.
+const LIST_AGE_MAX: Duration = Duration::from_secs(5);
+
+type Parties = Arc<[Arc<Subscriptions>]>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Running,
+    /// The last consumer with the filter has left at this physical offset. The filter counts for the earlier messages.
+    Departed(u64),
+    /// The filter matches everything, in place of filters that are not known.
+    StandIn,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Rival {
+    pub(crate) filter: Filter,
+    pub(crate) presence: Presence,
+    /// Set if the filter is that of another member of the reader's family.
+    pub(crate) relative: Option<Arc<str>>,
+}
+
+impl Rival {
+    /// Returns true if this filter makes the message owed. Adds the estimated CPU cost to `work`.
+    pub(crate) fn wants(&self, family: Option<&Family>, record: &RecordView<'_>, work: &mut usize) -> bool {
+        let position = record.physical_offset().cast_unsigned();
+        !matches!(self.presence, Presence::Departed(end) if end <= position)
+            && self.filter.matches_record(record, work)
+            && self.relative.as_ref().is_none_or(|member| {
+                family.is_some_and(|family| family.counts_filter_of(member, record, work))
+            })
+    }
+
+    /// Returns true if a consumer has this filter now, or had it when its whole consumer group stopped.
+    pub(crate) fn is_current(&self) -> bool {
+        self.presence == Presence::Running
+    }
+}
+
+/// The state from which a list was built.
+struct Sources {
+    versions: [u64; 2],
+    /// The running consumers of each member of the family, or of the consumer group alone.
+    parties: Vec<Option<Parties>>,
+}
+
+impl Sources {
+    fn are(&self, other: &Self) -> bool {
+        let is_same = |pair: (&Option<Parties>, &Option<Parties>)| match pair {
+            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
+            (one, other) => one.is_none() && other.is_none(),
+        };
+        self.versions == other.versions && self.parties.iter().zip(&other.parties).all(is_same)
+    }
+}
+
+struct List {
+    sources: Sources,
+    rivals: Arc<[Rival]>,
+}
+
+#[derive(Default)]
+struct Lists {
+    since: Option<Instant>,
+    by_group_and_topic: HashMap<(String, String), List>,
+}
+
+#[derive(Default)]
+pub(super) struct RivalCache(Mutex<Lists>);
+
+impl RivalCache {
+    /// Returns the running and the recorded filters of a consumer group in a topic, and those of the rest of its family.
+    pub(super) fn get(
+        &self,
+        state: &State,
+        subscriptions: &dyn SubscriptionLookup,
+        filters: &FilterCache,
+        group: &str,
+        topic: &str,
+    ) -> Arc<[Rival]> {
+        let versions = [state.deployments.version(), state.lanes.version()];
+        let family = state.lanes.family_of(group);
+        let members: Vec<_> =
+            family.as_ref().map_or_else(|| vec![group], |family| family.members().collect());
+        let parties_of = |member: &&str| Some(subscriptions.audience(member, None)?.parties);
+        let sources = Sources { versions, parties: members.iter().map(parties_of).collect() };
+        let key = (group.to_owned(), topic.to_owned());
+        if let Some(list) = self.0.lock().current().get(&key).filter(|list| list.sources.are(&sources)) {
+            return list.rivals.clone();
+        }
+        let mut rivals = Vec::new();
+        for (member, parties) in members.iter().zip(&sources.parties) {
+            let mut own = filters_of(state, filters, member, topic, parties.as_deref().unwrap_or_default());
+            // The consumers of a base group may have been away since before its first lane.
+            let is_base = family.as_ref().is_some_and(|family| family.base == *member);
+            if is_base
+                && *member != group
+                && parties.is_none()
+                && !state.deployments.has(member)
+                && state.offsets.has_begun(member, topic)
+            {
+                own.push(Rival { filter: Filter::All, presence: Presence::StandIn, relative: None });
+            }
+            let relative: Option<Arc<str>> = (*member != group).then(|| (*member).into());
+            rivals.extend(own.into_iter().map(|rival| Rival { relative: relative.clone(), ..rival }));
+        }
+        let rivals: Arc<[Rival]> = rivals.into();
+        self.0.lock().current().insert(key, List { sources, rivals: rivals.clone() });
+        rivals
+    }
+}
+
+impl Lists {
+    fn current(&mut self) -> &mut HashMap<(String, String), List> {
+        if self.since.is_none_or(|since| since.elapsed() > LIST_AGE_MAX) {
+            *self = Self { since: Some(Instant::now()), ..Self::default() };
+        }
+        &mut self.by_group_and_topic
+    }
+}
+
+/// Returns each filter of one consumer group in a topic once.
+fn filters_of(
+    state: &State,
+    filters: &FilterCache,
+    group: &str,
+    topic: &str,
+    parties: &[Arc<Subscriptions>],
+) -> Vec<Rival> {
+    let mut seen = BTreeSet::new();
+    let mut rivals = Vec::new();
+    for own in parties.iter().filter_map(|party| party.get(topic)) {
+        if let Ok(filter) = &own.filter
+            && seen.insert((own.data.expression_type.as_str(), own.data.expression.as_str()))
+        {
+            rivals.push(Rival { filter: filter.clone(), presence: Presence::Running, relative: None });
+        }
+    }
+    let deployment = state.deployments.get(group);
+    for known in deployment.iter().flat_map(|deployment| &deployment.filters) {
+        if known.topic != topic || seen.contains(&(known.expression_type.as_str(), known.expression.as_str()))
+        {
+            continue;
+        }
+        let presence = match known.departure {
+            Some(left) => Presence::Departed(left.physical_offset),
+            None if known.is_stand_in() => Presence::StandIn,
+            None => Presence::Running,
+        };
+        let filter = match known.is_stand_in() {
+            true => Some(Filter::All),
+            false => filters.parse(&known.expression, Some(&known.expression_type)).ok(),
+        };
+        rivals.extend(filter.map(|filter| Rival { filter, presence, relative: None }));
+    }
+    rivals
+}
