@@ -67,9 +67,13 @@ runs! {
     #[ignore = "second tier"]
     far_clock_ends_nothing_early_6: 6, [FarClock], "";
     long_delays_are_kept_without_their_segments: 1, [LongDelays], "";
+    #[ignore = "second tier"]
     leader_with_the_largest_disk_leaves_its_followers_the_space_to_carry: 900_015, [ManyMessages], "";
+    #[ignore = "second tier"]
     burst_of_pending_messages_between_two_scans_leaves_the_space_to_carry: 1_798_676_963_004, [ManyMessages], "--seconds 10";
+    #[ignore = "second tier"]
     full_follower_behind_the_start_of_the_log_gets_a_snapshot_from_a_new_leader: 1_200_041, [ManyQueues], "";
+    #[ignore = "second tier"]
     follower_whose_queues_fill_its_disk_restores_a_snapshot: 1_300_167, [ManyQueues], "";
 }
 

@@ -411,7 +411,10 @@ impl OffsetResetter {
     /// Deletes the offsets that a group has in one topic, together with its retries and deferred messages of that topic.
     pub(crate) async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<(), Error> {
         self.replica.require_feature_level(DEPLOYMENT_FEATURE_LEVEL, "the deletion of offsets").await?;
-        self.reset_group_offsets(group, topic, None, OffsetTarget::End, true).await?;
+        // A running lane may still read the topic, so it keeps its messages.
+        for name in [group.to_owned()].into_iter().chain(self.owing_lanes(group)) {
+            self.reset_one_group(&name, topic, None, OffsetTarget::End, Movement::Any).await?;
+        }
         let mut leadership = Leadership::current(&self.replica)?;
         let lock = leadership.lock_commits().await;
         let command = OffsetCommand::ForgetTopic { group: group.to_owned(), topic: topic.name.clone() };

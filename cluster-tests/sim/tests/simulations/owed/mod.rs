@@ -18,9 +18,6 @@ const FIRST_TIER_SEEDS: u64 = 10;
 const FIXED_LITE_SEEDS: u64 = 15;
 const FIXED_ARCHIVE_SEEDS: u64 = 16;
 const FIXED_DEPLOYMENT_SEEDS: u64 = 12;
-const DEPLOYMENT_ONE_IN: u64 = 5;
-const LITE_ONE_IN: u64 = 7;
-const ARCHIVE_ONE_IN: u64 = 4;
 
 /// Runs sequences one after another, and returns what they have used.
 fn run_fixed(sequences: impl Iterator<Item = Sequence> + Send) -> BTreeSet<String> {
@@ -99,17 +96,6 @@ fn fresh_sequences_agree_with_the_model() {
     let end = Instant::now() + Duration::from_secs(seconds.expect("RAFTMQ_MODEL_SECONDS is a number"));
     let first = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     println!("the seeds begin at {first}");
-    let only = std::env::var("RAFTMQ_MODEL_ONLY").ok();
-    let draw = |seed: u64| match only.as_deref() {
-        Some("lite") => Sequence::of_lite_topics(seed),
-        Some("archive") => Sequence::of_seed(seed).with_archive(),
-        Some("deployments") => Sequence::of_deployments(seed),
-        Some(other) => panic!("RAFTMQ_MODEL_ONLY is {other:?}: use lite, archive or deployments"),
-        None if seed.is_multiple_of(DEPLOYMENT_ONE_IN) => Sequence::of_deployments(seed),
-        None if seed.is_multiple_of(LITE_ONE_IN) => Sequence::of_lite_topics(seed),
-        None if seed.is_multiple_of(ARCHIVE_ONE_IN) => Sequence::of_seed(seed).with_archive(),
-        None => Sequence::of_seed(seed),
-    };
     let jobs = std::thread::available_parallelism().unwrap().get();
-    search::run_all((first..).take_while(|_| Instant::now() < end).map(draw), jobs);
+    search::run_all((first..).take_while(|_| Instant::now() < end).map(search::draw), jobs);
 }

@@ -8,13 +8,16 @@ use raftmq_sim::owed::{self, Outcome, Rule, Sequence, Violation};
 use crate::processes::{TIME_LIMIT_TEXT, simulate, test_command};
 
 const SEQUENCE_VARIABLE: &str = "RAFTMQ_MODEL_SEQUENCE";
+const DEPLOYMENT_ONE_IN: u64 = 5;
+const LITE_ONE_IN: u64 = 7;
+const ARCHIVE_ONE_IN: u64 = 4;
 const OUTCOME_PREFIX: &str = "outcome: ";
 
 #[test]
 #[ignore = "runs the seed or the sequence in RAFTMQ_MODEL_SEQUENCE"]
 fn one_sequence() {
     let text = std::env::var(SEQUENCE_VARIABLE).expect("RAFTMQ_MODEL_SEQUENCE is set");
-    let sequence = text.parse().map_or_else(|_| serde_json::from_str(&text).unwrap(), Sequence::of_seed);
+    let sequence = text.parse().map_or_else(|_| serde_json::from_str(&text).unwrap(), draw);
     println!("sequence: {}", serde_json::to_string(&sequence).unwrap());
     let ignored = std::env::var("RAFTMQ_MODEL_LEAVE").unwrap_or_default();
     let ignored =
@@ -22,6 +25,21 @@ fn one_sequence() {
     let outcome = simulate(sequence.seed, || owed::run(sequence, ignored));
     println!("{OUTCOME_PREFIX}{}", serde_json::to_string(&outcome).unwrap());
     assert!(outcome.violation.is_none());
+}
+
+/// Returns the sequence of a fresh seed.
+pub(super) fn draw(seed: u64) -> Sequence {
+    let only = std::env::var("RAFTMQ_MODEL_ONLY").ok();
+    match only.as_deref() {
+        Some("lite") => Sequence::of_lite_topics(seed),
+        Some("archive") => Sequence::of_seed(seed).with_archive(),
+        Some("deployments") => Sequence::of_deployments(seed),
+        Some(other) => panic!("RAFTMQ_MODEL_ONLY is {other:?}: use lite, archive or deployments"),
+        None if seed.is_multiple_of(DEPLOYMENT_ONE_IN) => Sequence::of_deployments(seed),
+        None if seed.is_multiple_of(LITE_ONE_IN) => Sequence::of_lite_topics(seed),
+        None if seed.is_multiple_of(ARCHIVE_ONE_IN) => Sequence::of_seed(seed).with_archive(),
+        None => Sequence::of_seed(seed),
+    }
 }
 
 fn run_in_process(sequence: &Sequence) -> Outcome {
