@@ -14,14 +14,14 @@ use raftmq_raft::{Change, Purpose};
 use super::parts::StewardParts;
 use super::release::Takers;
 use crate::clients::Connection;
-use crate::consume::deploy::Gate;
+use crate::consume::deploy::{Gate, Rival};
 use crate::consume::owed::{MESSAGES_PER_ENTRY_MAX, Retries, topics_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 use crate::state::{
-    Deferred, DeferredCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
+    Deferred, DeferredCommand, Family, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
 };
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
@@ -66,7 +66,8 @@ pub(super) async fn pass_unread_topic<C: Connection>(
 }
 
 /// Looks at the first of the `unread` messages of a member. Returns the offsets of those that stay owed, and the offset after the
-/// last one that it has looked at. May block on the disk.
+/// last one that it has looked at. A message stays owed if a filter that counts for it matches, or if none is known. May block on
+/// the disk.
 fn find_owed(
     retries: &Retries,
     queue: &PopQueue,
@@ -89,18 +90,20 @@ fn find_owed(
         return Ok((Vec::new(), unread.start));
     }
     let rivals = gate.rivals(&queue.group, &queue.topic);
-    let is_wanted = |record: &RecordView<'_>| {
-        let mut popped = takers.filters_of(&queue.topic).peekable();
-        rivals.is_empty() && popped.peek().is_none()
-            || popped.any(|filter| filter.matches_record(record, &mut 0))
-            || rivals.iter().any(|rival| rival.wants(family.as_deref(), record, &mut 0))
+    let is_wanted = |family: &Family, record: &RecordView<'_>| {
+        // The owner's own filters count even after their consumers have left, because a rollback brings them back.
+        let counts = |rival: &&Rival| {
+            rival.relative.as_ref().is_none_or(|other| family.counts_filter_of(other, record, &mut 0))
+        };
+        let counting = rivals.iter().filter(counts).map(|rival| &rival.filter);
+        let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
+        filters.peek().is_none() || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
     let is_owed = |record: RecordView<'_>| match is_retry {
         true => addressee(&record) == Some(&queue.group),
-        false => {
-            family.as_ref().is_some_and(|family| family.owner_of(&record, &mut 0) == queue.group)
-                && is_wanted(&record)
-        }
+        false => family.as_ref().is_some_and(|family| {
+            family.owner_of(&record, &mut 0) == queue.group && is_wanted(family, &record)
+        }),
     };
     let end =
         own_end.min(unread.start + retries.read_max(queue, unread.start, MESSAGES_PER_ENTRY_MAX) as u64);
