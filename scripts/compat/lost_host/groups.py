@@ -11,8 +11,8 @@ from pathlib import Path
 
 from lib.broker_group import read_login
 from lib.commands import REPOSITORY, Failure, run
-
-from lost_host.network import Host, Process, Switch, address, children_of, wait_for
+from lib.haproxy import start_haproxy
+from lib.network import Host, Process, Switch, address, children_of, wait_for
 
 SHARED = 100
 CLIENTS = 200
@@ -173,13 +173,7 @@ class Balanced(SharedAddress):
         time.sleep(2)
 
     def start_address(self) -> None:
-        folder = self.out / "balancer"
-        text = (folder / "haproxy.cfg").read_text()
-        file = folder / "installed.cfg"
-        file.write_text(text.replace("/etc/haproxy", str(folder)).replace("/dev/log", "stdout"))
-        self.balancer.run("nft", "-f", folder / "raftmq-reset.nft")
-        earlier = [process.pid for process in self.balancer.processes if process.poll() is None]
-        self.balancer.start("haproxy", "haproxy", "-db", "-f", file, "-sf", *earlier)
+        start_haproxy(self.balancer, self.out / "balancer")
 
     def holder(self) -> Host:
         connections = self.balancer.run("ss", "-Htn", "state", "established")

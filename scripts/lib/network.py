@@ -82,6 +82,17 @@ class Switch(Namespace):
         super().__init__(stack, logs)
         self.run(*"ip link add name switch0 up type bridge".split())
 
+    def add_port(self, number: int, pid: int) -> None:
+        """Gives the network namespace of a process the interface eth0, whose other end is a port here."""
+        self.run(*f"ip link add name port{number} up type veth peer name eth0 netns {pid}".split())
+        enter = ["nsenter", "--net", f"--target={pid}"]
+        run(*enter, *f"ip address add {address(number)}/24 dev eth0".split())
+        run(*enter, *"ip link set eth0 up".split())
+        self.connect(number)
+
+    def connect(self, number: int) -> None:
+        self.run(*f"ip link set port{number} master switch0".split())
+
 
 class Host(Namespace):
     def __init__(self, switch: Switch, number: int) -> None:
@@ -89,13 +100,10 @@ class Host(Namespace):
         self.switch = switch
         self.number = number
         self.ip = address(number)
-        switch.run(*f"ip link add name port{number} up type veth peer name eth0 netns {self.pid}".split())
-        self.run(*f"ip address add {self.ip}/24 dev eth0".split())
-        self.run(*"ip link set eth0 up".split())
-        self.connect()
+        switch.add_port(number, self.pid)
 
     def connect(self) -> None:
-        self.switch.run(*f"ip link set port{self.number} master switch0".split())
+        self.switch.connect(self.number)
 
     def disconnect(self) -> None:
         """Drops all packets from and to this host. Neither side gets a sign of it."""
