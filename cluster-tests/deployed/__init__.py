@@ -1,0 +1,1 @@
+"""The test of the deployed cluster. README.md in this folder maps its modules."""

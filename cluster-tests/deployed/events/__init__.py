@@ -1,0 +1,1 @@
+"""The events of a run: faults, deployments and the changes of operators."""

@@ -1,0 +1,127 @@
+"""The one list of the clients' own bugs that make a promise impossible.
+
+docs/reference/compatibility.md shows this list, and a test compares the two.
+"""
+
+from dataclasses import dataclass
+
+from deployed.clients import CPP_REMOTING, GO_GRPC
+from deployed.history import Delivery, FaultKind, Outcome, Rule, Span
+from deployed.judges.ledger import Ledger
+from deployed.judges.violation import Signature, Violation
+
+# A client can go on using a dead connection for this long.
+RECONNECTION_MS = 35_000
+# A send-back times out after this time.
+SEND_BACK_MS = 3000
+# One pull can return messages that were sent this far apart.
+PULL_MS = 3000
+
+
+@dataclass(frozen=True)
+class ClientBug:
+    """A bug has a signature unless the harness avoids it in the way that `remedy` says."""
+
+    client: str
+    version: str
+    reason: str
+    remedy: str
+    signature: Signature | None = None
+
+    def row(self) -> str:
+        return f"| {self.client} | {self.version} | {self.reason} | {self.remedy} |"
+
+
+def drops_unanswered_send_back(violation: Violation, ledger: Ledger) -> bool:
+    if violation.rule is not Rule.LOST:
+        return False
+    message = violation.messages[0]
+    if seen := ledger.deliveries(violation.base, message):
+        return is_cut_off_failure(seen[-1], ledger, RECONNECTION_MS)
+    # The client fails all messages of a pull together, even those that its listener has not seen.
+    return any(
+        is_cut_off_failure(one, ledger, SEND_BACK_MS)
+        for one in ledger.history.deliveries
+        if one.base == violation.base and message.covers(one.began_ms, message.delay_ms + PULL_MS)
+    )
+
+
+def is_cut_off_failure(delivery: Delivery, ledger: Ledger, aftermath_ms: int) -> bool:
+    if (
+        ledger.instances[delivery.instance].client != CPP_REMOTING.name
+        or delivery.outcome is not Outcome.FAILED
+    ):
+        return False
+    send_back = Span(began_ms=delivery.ended_ms, ended_ms=delivery.ended_ms + SEND_BACK_MS)
+    return any(
+        fault.kind is not FaultKind.FULL_DISK for fault in ledger.faults_around(send_back, aftermath_ms)
+    )
+
+
+def fails_unseen_repeat(violation: Violation, ledger: Ledger) -> bool:
+    clients = {one.client for one in ledger.history.instances if one.base == violation.base}
+    is_of_cpp = violation.rule is Rule.NOT_REPEATED and clients == {CPP_REMOTING.name}
+    return is_of_cpp and ledger.is_dead(violation.base, violation.messages[0])
+
+
+def overtakes_failed_message(violation: Violation, ledger: Ledger) -> bool:
+    if violation.rule is not Rule.ORDER:
+        return False
+    older, newer = violation.messages
+    overtaker = ledger.successes(violation.base, newer)[0]
+    return ledger.instances[overtaker.instance].client == GO_GRPC.name and any(
+        one.outcome is Outcome.FAILED and one.ended_ms <= overtaker.began_ms
+        for one in ledger.deliveries(violation.base, older)
+    )
+
+
+CLIENT_BUGS = (
+    ClientBug(
+        "C++, as in the Python package `rocketmq`",
+        "up to 1.2.4",
+        "A message that has failed is lost if the connection breaks before the broker has the failure, "
+        "because the client commits past the message anyway.",
+        "Use a newer client.",
+        drops_unanswered_send_back,
+    ),
+    ClientBug(
+        "C++, as in the Python package `rocketmq`",
+        "the one in 0.4.4",
+        "A consumer can hang for good if a rebalance takes a queue away and the next one gives it back.",
+        "Run one instance in each consumer group, and stop it before you start the next version.",
+    ),
+    ClientBug(
+        "C++, as in the Python package `rocketmq`",
+        "the one in 0.4.4",
+        "If the listener fails a message, all messages of the same pull fail, even unseen ones.",
+        "Look for healthy messages among the dead letters, and resend them.",
+        fails_unseen_repeat,
+    ),
+    ClientBug(
+        "C++ and Go, with remoting",
+        "1.x and 2.1.2",
+        "The clients have no TLS, so a cluster from `raftmq init --secure` refuses them.",
+        'Set `tls = "permissive"` on the nodes. The clients still have to log in.',
+    ),
+    ClientBug(
+        "Go, with gRPC",
+        "5.1.4",
+        "An orderly push consumer goes on with the next messages while a failed one waits for its retry, "
+        "which breaks their order.",
+        "Retry inside the listener, and never return `FAILURE`.",
+        overtakes_failed_message,
+    ),
+    ClientBug(
+        "Python, with gRPC",
+        "5.1.2",
+        "A push consumer never repeats a result that it could not report, so the message stays in flight "
+        "for three hours.",
+        "Run `raftmq group release`, or restart the consumer.",
+    ),
+    ClientBug(
+        "Go and Python, with gRPC",
+        "5.1.4 and 5.1.2",
+        "After a lost connection, a producer answers no check of a transaction for five to ten minutes.",
+        "End such a transaction with `raftmq transaction commit` or `rollback`, or restart the producer.",
+    ),
+)

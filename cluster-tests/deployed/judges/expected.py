@@ -1,0 +1,210 @@
+"""The product's known faults, which a run reports without failing.
+
+An entry describes one cause as narrowly as the history allows. Delete it together with its fault.
+"""
+
+import re
+from dataclasses import dataclass
+
+from deployed.clients import GO_GRPC, PYTHON_GRPC
+from deployed.history import FaultKind, Lane, Rule, StatusView, TimelineView
+from deployed.judges.ledger import Ledger, span_of
+from deployed.judges.order import ROUTE_MS
+from deployed.judges.violation import Signature, Violation
+
+# Consumers can need this long to catch up after a fault.
+CATCH_UP_MS = 60_000
+# The broker keeps the filter of a consumer that has left for up to this long.
+OLD_FILTER_MS = 40_000
+
+
+@dataclass(frozen=True)
+class ExpectedFault:
+    reason: str
+    signature: Signature
+
+
+def lanes_of_undelivered(violation: Violation, ledger: Ledger) -> list[Lane]:
+    """Returns the lanes that could have owned a lost message which no listener has seen."""
+    if violation.rule is not Rule.LOST or ledger.deliveries(violation.base, message := violation.messages[0]):
+        return []
+    return [lane for lane in ledger.history.lanes if lane.base == violation.base and lane.overlaps(message)]
+
+
+def lane_skips_base_messages(violation: Violation, ledger: Ledger) -> bool:
+    return any(
+        not any(
+            wish.group == lane.name and wish.matches(violation.messages[0])
+            for wish in ledger.history.subscriptions
+        )
+        for lane in lanes_of_undelivered(violation, ledger)
+    )
+
+
+def base_skips_lane_messages(violation: Violation, ledger: Ledger) -> bool:
+    return any(
+        {wish.group for wish in ledger.wishes(lane.base, violation.messages[0])} == {lane.name}
+        for lane in lanes_of_undelivered(violation, ledger)
+    )
+
+
+def lane_strands_dead_letters(violation: Violation, ledger: Ledger) -> bool:
+    return violation.rule is Rule.LOST and any(
+        lane.base == violation.base and violation.messages[0].name in lane.dead_letters
+        for lane in ledger.history.lanes
+    )
+
+
+def drain_outlives_process(violation: Violation, _: Ledger) -> bool:
+    return violation.rule is Rule.STAYS_DRAINED
+
+
+def go_breaks_order_of_change(violation: Violation, ledger: Ledger) -> bool:
+    return violation.rule is Rule.ORDER and any(
+        message.client == GO_GRPC.name
+        and change.topic == message.topic
+        and change.overlaps(message, ROUTE_MS)
+        and ledger.is_on_several_brokers(change.topic, change)
+        for message in violation.messages
+        for change in ledger.history.queue_changes
+    )
+
+
+def go_sends_to_retired_broker(violation: Violation, ledger: Ledger) -> bool:
+    return violation.rule is Rule.SEND and any(
+        message.client == GO_GRPC.name
+        and change.topic == message.topic
+        and change.overlaps(message, ROUTE_MS)
+        and set(change.brokers_before) - set(change.brokers_after)
+        for message in violation.messages
+        for change in ledger.history.queue_changes
+    )
+
+
+def hashes_split_message_group(violation: Violation, ledger: Ledger) -> bool:
+    if violation.rule is not Rule.ORDER:
+        return False
+    older, newer = violation.messages
+    has_two_hashes = [older.client, newer.client].count(PYTHON_GRPC.name) == 1
+    return has_two_hashes and ledger.is_on_several_brokers(older.topic, span_of(older, newer))
+
+
+def foreign_brokers(violation: Violation, ledger: Ledger) -> set[str]:
+    """Returns the broker groups of a wrong status, unless the answering node has a replica of one of them."""
+    view = violation.view
+    if not isinstance(view, StatusView) or view.error:
+        return set()
+    replicas = ledger.layout_at(view.at_ms).replicas
+    if violation.rule is Rule.FALSE_FINDING and not violation.base:
+        brokers = {broker for broker in replicas if broker in violation.text}
+    else:
+        brokers = {
+            name for name, nodes in replicas.items() if name == violation.broker or violation.node in nodes
+        }
+    return set() if any(view.node in replicas[broker] for broker in brokers) else brokers
+
+
+def balancer_hides_members(violation: Violation, ledger: Ledger) -> bool:
+    if violation.finding and not re.search(r"Node \d+ (is down|does not report)", violation.finding.text):
+        return False
+    return ledger.history.has_balancer and bool(foreign_brokers(violation, ledger))
+
+
+def slow_answer_counts_as_none(violation: Violation, ledger: Ledger) -> bool:
+    view = violation.view
+    if not isinstance(view, StatusView) or (violation.finding and "No member" not in violation.text):
+        return False
+    brokers = foreign_brokers(violation, ledger)
+    return bool(brokers) and not any(member.broker in brokers for member in view.members)
+
+
+def slow_answer_hides_group(violation: Violation, _: Ledger) -> bool:
+    view = violation.view
+    if violation.rule is not Rule.MISSING_FINDING or not violation.base or not isinstance(view, StatusView):
+        return False
+    return any("may leave out problems of consumer groups" in warning for warning in view.warnings)
+
+
+def dead_node_without_replica_is_silent(violation: Violation, ledger: Ledger) -> bool:
+    if violation.rule is not Rule.MISSING_FINDING or not violation.node or not violation.view:
+        return False
+    return all(
+        violation.node not in nodes for nodes in ledger.layout_at(violation.view.at_ms).replicas.values()
+    )
+
+
+def outage_is_blamed_on_message(violation: Violation, ledger: Ledger) -> bool:
+    view = violation.view
+    return (
+        violation.rule is Rule.ADVICE
+        and view is not None
+        and any(
+            fault.kind is FaultKind.OUTAGE and fault.covers(view.at_ms, CATCH_UP_MS)
+            for fault in ledger.history.faults
+        )
+    )
+
+
+def old_message_counts_as_blocking(violation: Violation, _: Ledger) -> bool:
+    return violation.rule is Rule.ADVICE and "There are three possible causes" in violation.text
+
+
+def remedy_offers_skip(violation: Violation, _: Ledger) -> bool:
+    offers = r"If you find no fault, add consumers or threads, or skip|To skip the lane's messages instead"
+    return violation.rule is Rule.ADVICE and bool(re.search(offers, violation.text))
+
+
+def finished_deployment_gets_discard(violation: Violation, ledger: Ledger) -> bool:
+    view = violation.view
+    if (
+        violation.rule is not Rule.ADVICE
+        or not view
+        or "that its running consumers do not take" not in violation.text
+    ):
+        return False
+    instances = [one for one in ledger.history.instances if one.base == violation.base]
+    recent = [one.filters for one in instances if one.covers(view.at_ms, OLD_FILTER_MS)]
+    return any(filters != recent[0] for filters in recent)
+
+
+def passed_message_counts_as_consumed(violation: Violation, ledger: Ledger) -> bool:
+    view, base = violation.view, violation.base
+    if violation.rule is not Rule.TIMELINE or not isinstance(view, TimelineView):
+        return False
+    message = violation.messages[0]
+    is_passed = ledger.is_skipped(base, message) or not ledger.is_owed(base, message)
+    return is_passed and view.states.get(base) == "consumed" and not ledger.deliveries(base, message)
+
+
+EXPECTED_FAULTS = (
+    ExpectedFault("A canary with a narrower filter skips its share for good.", lane_skips_base_messages),
+    ExpectedFault("A base group skips the messages that only its canary wants.", base_skips_lane_messages),
+    ExpectedFault("The deletion of a lane strands its dead letters.", lane_strands_dead_letters),
+    ExpectedFault("A drain also applies to the next process with the same id.", drain_outlives_process),
+    ExpectedFault(
+        "Go's gRPC producer uses read-only queues, which breaks the order.", go_breaks_order_of_change
+    ),
+    ExpectedFault("Go's gRPC producer sends to a broker group that is retiring.", go_sends_to_retired_broker),
+    ExpectedFault("Python's hash puts a message group on another broker group.", hashes_split_message_group),
+    ExpectedFault(
+        "A node without a replica waits only 100 ms for a broker group.", slow_answer_counts_as_none
+    ),
+    ExpectedFault("After 100 ms, `status` leaves out the consumer groups.", slow_answer_hides_group),
+    ExpectedFault("Behind a balancer, a node without a replica invents down nodes.", balancer_hides_members),
+    ExpectedFault("No finding names a dead node that has no replica.", dead_node_without_replica_is_silent),
+    ExpectedFault(
+        "An outage is blamed on a message, which the console advises to skip.", outage_is_blamed_on_message
+    ),
+    ExpectedFault(
+        "Right after a deployment, the console offers to discard messages that it is about to deliver.",
+        finished_deployment_gets_discard,
+    ),
+    ExpectedFault(
+        "The finding with three possible causes advises a skip from a message's age alone.",
+        old_message_counts_as_blocking,
+    ),
+    ExpectedFault("Two remedies offer a skip without evidence against other causes.", remedy_offers_skip),
+    ExpectedFault(
+        "A timeline calls a skipped or filtered message consumed.", passed_message_counts_as_consumed
+    ),
+)

@@ -1,0 +1,1 @@
+"""Tests of the judges and the plans, on histories that are written out here."""
