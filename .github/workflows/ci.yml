@@ -29,12 +29,14 @@ jobs:
         with:
           go-version-file: examples/go/go.mod
           cache-dependency-path: examples/go/go.sum
-      - run: sudo apt-get update && sudo apt-get install --yes gcc python3-venv shellcheck
+      - run: sudo apt-get update && sudo apt-get install --yes gcc haproxy nftables python3-venv shellcheck
       - run: cargo install --locked cargo-deny@0.19.0
       - run: GOBIN=$HOME/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
       # Tests of full disks need mount namespaces, which Ubuntu refuses to users by default.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
+      # .ci/run skips this scenario without root. It has built the binary and the drivers.
+      - run: sudo env "PATH=$PATH" RAFTMQ_BIN=target/debug/raftmq scripts/check/deployed short
   # The command of the README has to pass without any of the tools above.
   readme:
     runs-on: ubuntu-24.04
