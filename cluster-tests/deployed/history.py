@@ -149,13 +149,12 @@ class QueueChange(Span):
 
 @dataclass
 class Lane(Span):
-    """A lane up to its end, with the dead letters that it had before its deletion."""
+    """A lane up to its end."""
 
     name: str
     base: str
     # The operator has asked for the end at this time. The span lasts until the command has returned.
     ending_ms: int = NEVER
-    dead_letters: list[str] = field(default_factory=list)
 
 
 @dataclass

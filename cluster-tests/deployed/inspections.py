@@ -2,9 +2,10 @@
 
 import socket
 from contextlib import closing, suppress
+from functools import partial
 
 from lib import remoting
-from lib.commands import Failure, retry
+from lib.commands import Failure, retry, wait_until
 from lib.network import address
 
 from deployed.application import Application
@@ -56,6 +57,19 @@ def check_logins(operator: Operator) -> None:
         for node in nodes:
             if (code := code_at(address(node), port)) != NO_PERMISSION:
                 operator.history.complain(f"{broker} on node {node} answers a stranger with the code {code}")
+
+
+def wait_for_all_kinds_everywhere(stage: Stage) -> None:
+    """Waits until each broker group of the orders has stored plain, delayed and committed messages."""
+
+    def has_all_kinds(broker: str) -> bool:
+        stored = stage.operator.items(f"/topics/{ORDERS}/messages", broker=broker)
+        names = (name for one in stored for name in one["keys"])
+        kinds = {stage.traffic.by_name[name].kind for name in names if name in stage.traffic.by_name}
+        return kinds >= {Kind.PLAIN, Kind.DELAYED, Kind.COMMITTED}
+
+    for broker in stage.operator.brokers_of(ORDERS):
+        wait_until(partial(has_all_kinds, broker), f"{broker} has stored every kind of message")
 
 
 def end_stranded_transactions(stage: Stage) -> None:

@@ -6,6 +6,7 @@ import time
 from lib.commands import Failure, wait_until
 
 from deployed.history import NEVER, QueueChange, Span, now_ms
+from deployed.shop import PARCELS
 from deployed.workstation import Json, Operator
 
 CHANGE_SECONDS = 300
@@ -63,7 +64,20 @@ def change_layout(operator: Operator, command: str, topics: tuple[str, ...] = ()
         record.end()
         if change_id and record.outer.ended_ms == NEVER:
             raise Failure(f"`{command}` has not taken the steps `{FIRST_MARK}` and `{LAST_MARK}`")
+        check_single_queue(operator, record)
     operator.record_layout()
+
+
+def check_single_queue(operator: Operator, change: QueueChange) -> None:
+    """Checks that the one broker group which has the keyed topic throughout uses only queue 0 between the marks."""
+    lasting = set(change.brokers_before) & set(change.brokers_after)
+    if change.topic != PARCELS or len(lasting) != 1:
+        return
+    [broker] = lasting
+    stored = operator.items(f"/topics/{PARCELS}/messages", broker=broker)
+    queues = {one["queue"] for one in stored if change.inner.covers(one["stored_ms"])}
+    if queues - {0}:
+        operator.history.complain(f"{broker} uses the queues {queues} of {PARCELS} between the marks")
 
 
 def add_node(operator: Operator) -> None:

@@ -123,6 +123,9 @@ class Canary(Deployment):
             roll_out(application, version)
         command("group", "change", lane.name, "--rate-limit", 1)
         time.sleep(STEP_SECONDS)
+        wait_until(
+            lambda: application.operator.get(f"/groups/{lane.name}")["lag"], f"{lane.name} has a backlog"
+        )
         for wish in wishes:
             wish.end()
         lane.ending_ms = now_ms()
@@ -132,7 +135,6 @@ class Canary(Deployment):
 
         def delete() -> None:
             release_stranded_messages(application)
-            lane.dead_letters = [letter["body"] for letter in application.operator.dead_letters(lane.name)]
             command("group", "delete", lane.name, "--yes")
 
         retry(delete, HAND_BACK_SECONDS, pause=2)

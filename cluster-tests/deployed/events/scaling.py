@@ -8,7 +8,12 @@ from lib.commands import Failure, wait_until
 from deployed.cluster import LONG_DELAY_SECONDS
 from deployed.events.event import Event
 from deployed.history import Behaviour, Fault, FaultKind, now_ms
-from deployed.inspections import check_layout, check_logins, end_stranded_transactions
+from deployed.inspections import (
+    check_layout,
+    check_logins,
+    end_stranded_transactions,
+    wait_for_all_kinds_everywhere,
+)
 from deployed.layout_changes import add_broker, add_node, change_layout
 from deployed.shop import ORDERS, TOPICS
 from deployed.stage import Stage
@@ -43,6 +48,8 @@ class Spread(Event):
         others = set(stage.history.layouts[-1].replicas) - set(stage.operator.brokers_of(self.topic))
         to = "" if self.to_all or not others else f"--to {max(others)}"
         change_layout(stage.operator, f"topic spread {self.topic} {to}", (self.topic,))
+        if self.topic == ORDERS:
+            wait_for_all_kinds_everywhere(stage)
 
 
 @dataclass(frozen=True)

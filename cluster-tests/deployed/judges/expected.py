@@ -7,7 +7,7 @@ import re
 from dataclasses import dataclass
 
 from deployed.clients import GO_GRPC, PYTHON_GRPC
-from deployed.history import FaultKind, Lane, Rule, StatusView, TimelineView
+from deployed.history import FaultKind, Rule, StatusView, TimelineView
 from deployed.judges.ledger import Ledger, span_of
 from deployed.judges.order import ROUTE_MS
 from deployed.judges.violation import Signature, Violation
@@ -22,41 +22,6 @@ OLD_FILTER_MS = 40_000
 class ExpectedFault:
     reason: str
     signature: Signature
-
-
-def lanes_of_undelivered(violation: Violation, ledger: Ledger) -> list[Lane]:
-    """Returns the lanes that could have owned a lost message which no listener has seen."""
-    if violation.rule is not Rule.LOST or ledger.deliveries(violation.base, message := violation.messages[0]):
-        return []
-    return [lane for lane in ledger.history.lanes if lane.base == violation.base and lane.overlaps(message)]
-
-
-def lane_skips_base_messages(violation: Violation, ledger: Ledger) -> bool:
-    return any(
-        not any(
-            wish.group == lane.name and wish.matches(violation.messages[0])
-            for wish in ledger.history.subscriptions
-        )
-        for lane in lanes_of_undelivered(violation, ledger)
-    )
-
-
-def base_skips_lane_messages(violation: Violation, ledger: Ledger) -> bool:
-    return any(
-        {wish.group for wish in ledger.wishes(lane.base, violation.messages[0])} == {lane.name}
-        for lane in lanes_of_undelivered(violation, ledger)
-    )
-
-
-def lane_strands_dead_letters(violation: Violation, ledger: Ledger) -> bool:
-    return violation.rule is Rule.LOST and any(
-        lane.base == violation.base and violation.messages[0].name in lane.dead_letters
-        for lane in ledger.history.lanes
-    )
-
-
-def drain_outlives_process(violation: Violation, _: Ledger) -> bool:
-    return violation.rule is Rule.STAYS_DRAINED
 
 
 def go_breaks_order_of_change(violation: Violation, ledger: Ledger) -> bool:
@@ -159,12 +124,24 @@ def finished_deployment_gets_discard(violation: Violation, ledger: Ledger) -> bo
     if (
         violation.rule is not Rule.ADVICE
         or not view
-        or "that its running consumers do not take" not in violation.text
+        or "that its running consumers have not got" not in violation.text
     ):
         return False
     instances = [one for one in ledger.history.instances if one.base == violation.base]
     recent = [one.filters for one in instances if one.covers(view.at_ms, OLD_FILTER_MS)]
     return any(filters != recent[0] for filters in recent)
+
+
+def full_disk_gets_discard(violation: Violation, ledger: Ledger) -> bool:
+    view = violation.view
+    if (
+        violation.rule is not Rule.ADVICE
+        or not view
+        or "running consumers have not got" not in violation.text
+    ):
+        return False
+    full_disks = [fault for fault in ledger.history.faults if fault.kind is FaultKind.FULL_DISK]
+    return any(fault.covers(view.at_ms, CATCH_UP_MS) for fault in full_disks)
 
 
 def passed_message_counts_as_consumed(violation: Violation, ledger: Ledger) -> bool:
@@ -177,10 +154,6 @@ def passed_message_counts_as_consumed(violation: Violation, ledger: Ledger) -> b
 
 
 EXPECTED_FAULTS = (
-    ExpectedFault("A canary with a narrower filter skips its share for good.", lane_skips_base_messages),
-    ExpectedFault("A base group skips the messages that only its canary wants.", base_skips_lane_messages),
-    ExpectedFault("The deletion of a lane strands its dead letters.", lane_strands_dead_letters),
-    ExpectedFault("A drain also applies to the next process with the same id.", drain_outlives_process),
     ExpectedFault(
         "Go's gRPC producer uses read-only queues, which breaks the order.", go_breaks_order_of_change
     ),
@@ -203,6 +176,7 @@ EXPECTED_FAULTS = (
         "The finding with three possible causes advises a skip from a message's age alone.",
         old_message_counts_as_blocking,
     ),
+    ExpectedFault("On a full disk, the console offers to discard deferred retries.", full_disk_gets_discard),
     ExpectedFault("Two remedies offer a skip without evidence against other causes.", remedy_offers_skip),
     ExpectedFault(
         "A timeline calls a skipped or filtered message consumed.", passed_message_counts_as_consumed

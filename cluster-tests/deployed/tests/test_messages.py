@@ -1,8 +1,6 @@
 """Tests the judges of messages and of pace, and the known causes of their violations."""
 
 from deployed.history import FaultKind, Kind, Lane, Limit, Outcome, Rewind, Rule, Skip, Step
-from deployed.judges.ledger import Ledger
-from deployed.judges.verdict import judge, known_cause
 from deployed.shop import ORDERS, PAID
 from deployed.tests.story import BASE, LANE, Story, during
 
@@ -117,32 +115,23 @@ class Lanes(Story):
             self.deliver(message, in_base)
             self.assert_verdict(*rules)
 
-    def test_narrower_canary_explains_only_the_tags_that_it_lacks(self) -> None:
+    def test_message_that_a_narrower_canary_lacks_is_owed(self) -> None:
         self.subscribe(BASE, ["refund"], 0)
         self.subscribe(LANE, [PAID], 11, 50)
-        message = self.send(20, tag="refund")
-        self.assert_verdict(Rule.LOST, cause="narrower")
-        ledger = Ledger(self.history)
-        self.assertEqual(known_cause(judge(ledger)[0], ledger, is_strict=True), "")
-        message.tag = PAID
-        self.assert_verdict(Rule.LOST)
-
-    def test_lane_explains_no_loss_after_its_end(self) -> None:
-        self.subscribe(LANE, ["gift"], 11, 50)
-        self.send(51)
+        self.send(20, tag="refund")
         self.assert_verdict(Rule.LOST)
 
     def test_message_that_only_the_canary_wants_is_owed(self) -> None:
         self.subscribe(LANE, [PAID, "gift"], 11, 50)
         self.send(20, tag="gift")
-        self.assert_verdict(Rule.LOST, cause="only its canary")
+        self.assert_verdict(Rule.LOST)
 
-    def test_dead_letter_of_a_deleted_lane_is_lost(self) -> None:
+    def test_dead_letter_of_a_lane_counts_only_in_its_base_group(self) -> None:
         message = self.send(20)
         self.deliver(message, 21, Outcome.FAILED, LANE)
         self.assert_verdict(Rule.LOST)
-        self.history.lanes[0].dead_letters = [message.name]
-        self.assert_verdict(Rule.LOST, cause="strands")
+        self.history.dead_letters[BASE] = [message.name]
+        self.assert_verdict()
 
 
 class Pace(Story):
