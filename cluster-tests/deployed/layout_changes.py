@@ -69,7 +69,7 @@ def change_layout(operator: Operator, command: str, topics: tuple[str, ...] = ()
 
 
 def check_single_queue(operator: Operator, change: QueueChange) -> None:
-    """Checks that the one broker group which has the keyed topic throughout uses only queue 0 between the marks."""
+    """If only one broker group keeps the keyed topic, it has to use only queue 0 between the marks."""
     lasting = set(change.brokers_before) & set(change.brokers_after)
     if change.topic != PARCELS or len(lasting) != 1:
         return

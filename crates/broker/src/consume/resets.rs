@@ -143,6 +143,8 @@ impl OffsetResetter {
     ) -> Result<Vec<(u32, u64)>, Error> {
         let offsets = self.reset_one_group(group, topic, queue_id, target, movement).await?;
         let skips_all = movement == Movement::Any && queue_id.is_none() && self.skips_retries(topic, target);
+        // A replay of the base group must not skip the backlog of a lane that is further behind.
+        let movement = if skips_all { Movement::Any } else { Movement::Rewind };
         for lane in self.lanes_to_reset(group, &topic.name, skips_all) {
             Box::pin(self.reset_one_group(&lane, topic, queue_id, target, movement)).await?;
         }

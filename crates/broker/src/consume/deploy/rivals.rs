@@ -109,14 +109,9 @@ impl RivalCache {
         let mut rivals = Vec::new();
         for (member, parties) in members.iter().zip(&sources.parties) {
             let mut own = filters_of(state, filters, member, topic, parties.as_deref().unwrap_or_default());
-            // The consumers of a base group may have been away since before its first lane.
+            // The base group's consumers of this topic may have been away since before its first lane.
             let is_base = family.as_ref().is_some_and(|family| family.base == *member);
-            if is_base
-                && *member != group
-                && parties.is_none()
-                && !state.deployments.has(member)
-                && state.offsets.has_begun(member, topic)
-            {
+            if is_base && *member != group && own.is_empty() && state.offsets.has_begun(member, topic) {
                 own.push(Rival { filter: Filter::All, presence: Presence::StandIn, relative: None });
             }
             let relative: Option<Arc<str>> = (*member != group).then(|| (*member).into());

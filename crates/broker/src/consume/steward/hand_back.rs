@@ -97,7 +97,11 @@ fn find_owed(
         };
         let counting = rivals.iter().filter(counts).map(|rival| &rival.filter);
         let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
-        filters.peek().is_none() || filters.any(|filter| filter.matches_record(record, &mut 0))
+        let is_base_unknown =
+            family.base == queue.group && rivals.iter().all(|rival| rival.relative.is_some());
+        is_base_unknown
+            || filters.peek().is_none()
+            || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
     let is_owed = |record: RecordView<'_>| match is_retry {
         true => addressee(&record) == Some(&queue.group),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
@@ -21,7 +22,10 @@ use crate::metadata::GroupChange;
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::{LANE_ENDED, Lane};
-use crate::state::{Family, LaneCommand, Lanes, SubscriptionGroup, Topic};
+use crate::state::{
+    ContestedFilter, Departure, Deployments, Family, LaneCommand, Lanes, NamedCommand, SubscriptionGroup,
+    Topic,
+};
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
 const LAST_COMMIT_WAIT: Duration = Duration::from_secs(6);
@@ -74,6 +78,10 @@ impl LaneKeeper {
             let is_due = used_at.elapsed() >= LAST_COMMIT_WAIT && parts.replica.state().groups.has(lane.base);
             if !is_due {
                 return Ok(false);
+            }
+            // Earlier dead letters are those of a deleted lane with the same name.
+            if let Some(dead_letters) = family.and(parts.replica.state().topics.get(&dlq_topic(name))) {
+                begin_at_lane(parts, leadership, name, name, &dead_letters).await?;
             }
             let has_more = Box::pin(hand_back(parts, leadership, name, lane.base)).await?;
             return Ok(Box::pin(take_dead_letters(parts, leadership, name, lane.base)).await? || has_more);
@@ -129,7 +137,7 @@ pub(super) async fn serve_unread_topics<C: Connection>(
         for topic in parts.topics_of(lane) {
             if parts.clients.starts_at_queue_end(lane, &topic.name) && leaves_unread(parts, base, &topic.name)
             {
-                Box::pin(begin_at_lane(parts, leadership, base, lane, &topic)).await?;
+                Box::pin(begin_added_topic(parts, leadership, base, lane, &topic)).await?;
             }
         }
     }
@@ -143,6 +151,30 @@ pub(super) async fn serve_unread_topics<C: Connection>(
         }
     }
     Ok(has_more)
+}
+
+/// Lets a base group begin a topic that only a lane subscribes to. One of the lane's filters is first recorded as a departed one of the
+/// base group, because a topic with offsets but no filter stands for consumers that are away and may want everything.
+async fn begin_added_topic<C: Connection>(
+    parts: &StewardParts<'_, C>,
+    leadership: &Leadership,
+    base: &str,
+    lane: &str,
+    topic: &Topic,
+) -> Result<(), Error> {
+    let state = parts.replica.state();
+    let mut known = Arc::unwrap_or_clone(state.deployments.get(base).unwrap_or_default());
+    let is_of_topic = |filter: &&ContestedFilter| filter.topic == topic.name;
+    if !state.offsets.has_begun(base, &topic.name) && !known.filters.iter().any(|filter| is_of_topic(&filter))
+    {
+        let of_lane = state.deployments.get(lane).unwrap_or_default();
+        let Some(filter) = of_lane.filters.iter().find(is_of_topic) else { return Ok(()) };
+        let departure = Departure { physical_offset: 0, time_ms: parts.replica.group().clock().now_ms() };
+        known.filters.push(ContestedFilter { departure: Some(departure), ..filter.clone() });
+        let entry = Entry::command::<Deployments>(Purpose::Consumption, &NamedCommand::Put(known))?;
+        leadership.write(entry).in_time().await?;
+    }
+    begin_at_lane(parts, leadership, base, lane, topic).await
 }
 
 /// Gives a member its missing offsets in a topic, at the position where a lane has begun.
@@ -185,7 +217,11 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     let forgotten: Vec<_> =
         family.lanes().filter(|lane| family.end_of(lane).is_some_and(|end| end <= before)).collect();
     for lane in forgotten {
-        if !Box::pin(take_deferred(parts, leadership, lane, &family.base)).await? {
+        // Only the rules tell which dead letters are those of this lane.
+        let dead_letters = parts.retries.queues_of(lane, &dlq_topic(lane));
+        if dead_letters.iter().any(|queue| !parts.retries.unread(queue).is_empty())
+            || !Box::pin(take_deferred(parts, leadership, lane, &family.base)).await?
+        {
             return Ok(());
         }
     }

@@ -41,9 +41,13 @@ impl<C: Connection> StewardParts<'_, C> {
     pub(super) fn topics_of(&self, group: &str) -> Vec<Arc<Topic>> {
         let mut names: BTreeSet<_> = topics_of(self.replica, group);
         names.extend(self.clients.subscribed_topics(group));
-        let dead_letters = dlq_topic(group);
+        // The offset of an ended lane among its dead letters only says how many its base group has taken over.
+        let has_ended = self.replica.state().groups.get(group).is_some_and(|group| group.is_ended_lane());
+        let dead_letters = has_ended.then(|| dlq_topic(group));
         names.retain(|name| {
-            !is_retry_queue(name) && *name != dead_letters && !is_bound(self.replica, group, name)
+            !is_retry_queue(name)
+                && dead_letters.as_ref() != Some(name)
+                && !is_bound(self.replica, group, name)
         });
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }

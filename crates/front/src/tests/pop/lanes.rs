@@ -213,6 +213,32 @@ async fn replay_of_a_base_group_includes_its_lanes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_of_a_base_group_skips_nothing_in_a_lane_that_is_behind() {
+    let (f, mut producer, [mut stable, _canary]) = start_family("100%", "*", "*").await;
+    producer.store(&["a", "b"]).await;
+    stable.commit("T", 3).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let second = raftmq_broker::consume::resets::OffsetTarget::Offset(2);
+    f.broker.context.broker.resets().reset_group_offsets("G", &topic, Some(0), second, true).await.unwrap();
+    assert_eq!(["G", "L"].map(|group| f.state.offsets.get(group, "T", 0)), [Some(2), Some(1)]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topic_whose_consumers_are_away_keeps_its_messages_beside_a_narrower_canary() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    producer.call_ok(send("U", "other")).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    stable.commit("T", 1).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "0%")]).await.unwrap();
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "x")]).await;
+    producer.store(&["y", "x"]).await;
+    assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["x"]);
+    f.wait_until(|f| f.state.deferred.count_of("G") == 1).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn base_group_takes_over_the_dead_letters_of_an_ended_lane() {
     let (f, mut producer, [mut stable, mut canary]) = start_family("100%", "*", "*").await;
     producer.store(&["poison"]).await;

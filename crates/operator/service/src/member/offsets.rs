@@ -184,7 +184,7 @@ impl LocalMember {
             waiting += if skips_retries { self.retry_count(&lane, &topic.name)? } else { 0 };
             for QueueReset { queue, before, .. } in &effect.queues {
                 let of_lane = PopQueue { group: lane.clone(), topic: topic.name.clone(), queue_id: *queue };
-                let planned = resets.plan_move(&of_lane, target, reset.rewind_only).map_err(problem_of)?;
+                let planned = resets.plan_move(&of_lane, target, !skips_retries).map_err(problem_of)?;
                 let backlog = self.backlog(&lane, &topic.name, *queue);
                 // The later messages of the lane are in the lag of its base group too.
                 let passed = backlog.next..backlog.committed.and(*before).unwrap_or(0).min(planned.offset);
