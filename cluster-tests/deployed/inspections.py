@@ -87,9 +87,12 @@ def release_stranded_messages(application: Application) -> None:
     """Releases the messages whose result a client has failed to report in a fault, and never repeats."""
     if application.client.repeats_acks:
         return
-    operator, ledger = application.operator, Ledger(application.history)
+    operator = application.operator
     for group in (application.billing, application.shipping):
-        for held in operator.items(f"/groups/{group}/in-flight"):
+        in_flight = operator.items(f"/groups/{group}/in-flight")
+        # Producers go on sending, so an earlier ledger would lack some of these messages.
+        ledger = Ledger(application.history)
+        for held in in_flight:
             message = ledger.messages[held["content"]["keys"][0]]
             for last in ledger.deliveries(group, message)[-1:]:
                 is_finished = held["popped_ms"] <= last.ended_ms < now_ms() - STRANDED_MS
