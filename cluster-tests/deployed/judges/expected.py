@@ -119,13 +119,13 @@ def remedy_offers_skip(violation: Violation, _: Ledger) -> bool:
     return violation.rule is Rule.ADVICE and bool(re.search(offers, violation.text))
 
 
+def warns_of_deferred(violation: Violation) -> bool:
+    return violation.rule is Rule.ADVICE and "that its running consumers have not got" in violation.text
+
+
 def finished_deployment_gets_discard(violation: Violation, ledger: Ledger) -> bool:
     view = violation.view
-    if (
-        violation.rule is not Rule.ADVICE
-        or not view
-        or "that its running consumers have not got" not in violation.text
-    ):
+    if not view or not warns_of_deferred(violation):
         return False
     instances = [one for one in ledger.history.instances if one.base == violation.base]
     recent = [one.filters for one in instances if one.covers(view.at_ms, OLD_FILTER_MS)]
@@ -134,11 +134,7 @@ def finished_deployment_gets_discard(violation: Violation, ledger: Ledger) -> bo
 
 def full_disk_gets_discard(violation: Violation, ledger: Ledger) -> bool:
     view = violation.view
-    if (
-        violation.rule is not Rule.ADVICE
-        or not view
-        or "running consumers have not got" not in violation.text
-    ):
+    if not view or not warns_of_deferred(violation):
         return False
     full_disks = [fault for fault in ledger.history.faults if fault.kind is FaultKind.FULL_DISK]
     return any(fault.covers(view.at_ms, CATCH_UP_MS) for fault in full_disks)
