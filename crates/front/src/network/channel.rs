@@ -81,7 +81,7 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     pub(crate) is_authenticated: AtomicBool,
     /// The bytes of output that were counted towards a rate limit.
     charged_output: AtomicU64,
-    /// What the client has recently told about its consumers that pop.
+    /// The channel keeps the limits that the client has reported, so that a pop need not ask again.
     pub(crate) retry_limits: Mutex<Vec<RetryLimit>>,
 }
 
