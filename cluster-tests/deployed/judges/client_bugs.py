@@ -6,16 +6,9 @@ docs/reference/compatibility.md shows this list, and a test compares the two.
 from dataclasses import dataclass
 
 from deployed.clients import CPP_REMOTING, GO_GRPC
-from deployed.history import Delivery, FaultKind, Outcome, Rule, Span
+from deployed.history import Outcome, Rule
 from deployed.judges.ledger import Ledger
 from deployed.judges.violation import Signature, Violation
-
-# A client can go on using a dead connection for this long.
-RECONNECTION_MS = 35_000
-# A send-back times out after this time.
-SEND_BACK_MS = 3000
-# One pull can return messages that were sent this far apart.
-PULL_MS = 3000
 
 
 @dataclass(frozen=True)
@@ -30,32 +23,6 @@ class ClientBug:
 
     def row(self) -> str:
         return f"| {self.client} | {self.version} | {self.reason} | {self.remedy} |"
-
-
-def drops_unanswered_send_back(violation: Violation, ledger: Ledger) -> bool:
-    if violation.rule is not Rule.LOST:
-        return False
-    message = violation.messages[0]
-    if seen := ledger.deliveries(violation.base, message):
-        return is_cut_off_failure(seen[-1], ledger, RECONNECTION_MS)
-    # The client fails all messages of a pull together, even those that its listener has not seen.
-    return any(
-        is_cut_off_failure(one, ledger, SEND_BACK_MS)
-        for one in ledger.history.deliveries
-        if one.base == violation.base and message.covers(one.began_ms, message.delay_ms + PULL_MS)
-    )
-
-
-def is_cut_off_failure(delivery: Delivery, ledger: Ledger, aftermath_ms: int) -> bool:
-    if (
-        ledger.instances[delivery.instance].client != CPP_REMOTING.name
-        or delivery.outcome is not Outcome.FAILED
-    ):
-        return False
-    send_back = Span(began_ms=delivery.ended_ms, ended_ms=delivery.ended_ms + SEND_BACK_MS)
-    return any(
-        fault.kind is not FaultKind.FULL_DISK for fault in ledger.faults_around(send_back, aftermath_ms)
-    )
 
 
 def fails_unseen_repeat(violation: Violation, ledger: Ledger) -> bool:
@@ -76,14 +43,6 @@ def overtakes_failed_message(violation: Violation, ledger: Ledger) -> bool:
 
 
 CLIENT_BUGS = (
-    ClientBug(
-        "C++, as in the Python package `rocketmq`",
-        "up to 1.2.4",
-        "A message that has failed is lost if the connection breaks before the broker has the failure, "
-        "because the client commits past the message anyway.",
-        "Use a newer client.",
-        drops_unanswered_send_back,
-    ),
     ClientBug(
         "C++, as in the Python package `rocketmq`",
         "the one in 0.4.4",

@@ -60,24 +60,10 @@ class Arrivals(Story):
         self.history.dead_letters[BASE] = [message.name]
         self.assert_verdict(Rule.NOT_REPEATED, cause="same pull")
 
-    def test_unseen_message_of_cpp_is_excused_only_beside_a_failure_within_a_fault(self) -> None:
-        self.run_instance(BASE, "cpp-remoting")
-        self.fault(FaultKind.LOST_HOST, [1], 10, 20)
-        for at, cause in ((15, "C++"), (30, "")):
-            self.history.messages, self.history.deliveries = [], []
-            failing = self.send(at)
-            self.send(at)
-            self.deliver(failing, at + 1, Outcome.FAILED)
-            self.deliver(failing, 100)
-            self.assert_verdict(Rule.LOST, cause=cause)
-
-    def test_lost_retry_is_excused_only_for_cpp_with_a_broken_connection(self) -> None:
+    def test_lost_retry_of_cpp_has_no_excuse(self) -> None:
         self.deliver(self.send(1), 11, Outcome.FAILED)
         self.fault(FaultKind.KILL, [1], 10, 12)
-        self.assert_verdict(Rule.LOST)
         self.run_instance(BASE, "cpp-remoting")
-        self.assert_verdict(Rule.LOST, cause="C++")
-        self.history.faults[0].kind = FaultKind.FULL_DISK
         self.assert_verdict(Rule.LOST)
 
 

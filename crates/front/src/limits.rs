@@ -195,6 +195,8 @@ pub(crate) const HELD_RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
 pub(crate) const KEPT_SEND_BACKS_MAX: usize = 4096;
 /// A kept send-back is given up after this time.
 pub(crate) const KEPT_SEND_BACK_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+/// A channel forgets the queues of its old C++ consumers at this number, which only makes them repeat some messages.
+pub(crate) const RESUMED_QUEUES_MAX: usize = 16_384;
 /// After a leader change, the former leader gets this long to answer the requests that were already forwarded to it. After a
 /// planned leadership transfer, it needs only milliseconds.
 pub(crate) const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -27,8 +27,8 @@ impl<C: Connection> Broker<C> {
         &self.gate.pace
     }
 
-    /// Records that a consumer group is still owed a message that it has failed, while the disks have no room for its retry. The
-    /// record takes a few bytes, and becomes the retry once there is room.
+    /// Records that a consumer group is still owed a message that it has failed, while its retry cannot be stored. The
+    /// record takes a few bytes, and becomes the retry later.
     ///
     /// # Errors
     /// The message is not stored, the consumer group cannot have further deferred messages, or the log refuses the record too.

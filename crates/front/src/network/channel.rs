@@ -29,6 +29,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use raftmq_access::Grants;
+use raftmq_world::hash::HashSet;
 use raftmq_world::{CrashPolicy, PreservedConnection, WriteHalf};
 use tokio::sync::Notify;
 
@@ -83,6 +84,8 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     charged_output: AtomicU64,
     /// The channel keeps the limits that the client has reported, so that a pop need not ask again.
     pub(crate) retry_limits: Mutex<Vec<RetryLimit>>,
+    /// Hashes of the queues that an old C++ consumer has pulled from their stored offsets.
+    pub(crate) resumed_queues: Mutex<HashSet<u64>>,
 }
 
 /// The number of retries after which a client gives up the messages of a consumer group.
@@ -146,6 +149,7 @@ impl<S: Sink> Channel<S> {
             is_authenticated: AtomicBool::new(false),
             charged_output: AtomicU64::new(0),
             retry_limits: Mutex::default(),
+            resumed_queues: Mutex::default(),
         }
     }
 

@@ -22,7 +22,8 @@ pub(super) enum Keeper {
     /// The Go client keeps the message only if it gets no answer. So the request is dropped unanswered before the client's
     /// timeout. Versions after 2.1.2 read the response code, but report the same number, and silence is safe for them too.
     Client,
-    /// The C++ client up to 1.2.4 commits even after a timeout, so the request is tried long after the client has gone on.
+    /// The C++ client up to 1.2.4 commits even after a timeout, so the request waits for a leader long after the client has gone
+    /// on. If it is given up, the connection is closed, and the consumer then has to go back to its stored offset.
     Broker,
 }
 
@@ -34,8 +35,7 @@ impl Keeper {
         }
         match command.language {
             language::GO => Some(Self::Client),
-            language::CPP if command.version <= OLD_CPP_VERSION_MAX => Some(Self::Broker),
-            _ => None,
+            _ => is_old_cpp(command).then_some(Self::Broker),
         }
     }
 
@@ -59,10 +59,10 @@ impl Keeper {
                 "a Go consumer's failed message cannot be stored for a retry: the consumer gets no answer, so it \
                  keeps the message and tries it again by itself"
             ),
-            Self::Broker => tracing::error!(
+            Self::Broker => tracing::warn!(
                 event = "client-refused", %peer, code, %remark, before,
-                "a C++ consumer's failed message cannot be stored for a retry, and its client skips it: reset the \
-                 consumer group's offsets to get the message again, and upgrade the client to 1.2.5 or later"
+                "a C++ consumer's failed message cannot be stored for a retry: its connection is closed, so that it \
+                 gets the messages since its last commit again"
             ),
         }
     }
@@ -71,4 +71,9 @@ impl Keeper {
 /// Returns true if this member holds the request, so that only its forwarding queue may refuse it.
 pub(super) fn is_held(channel: &Channel, command: &Command) -> bool {
     Keeper::of(command).is_some() && accepting_broker(channel.id) == 0
+}
+
+/// Returns true if the sender is the C++ client up to 1.2.4, or one that wraps it.
+pub(super) fn is_old_cpp(command: &Command) -> bool {
+    command.language == language::CPP && command.version <= OLD_CPP_VERSION_MAX
 }

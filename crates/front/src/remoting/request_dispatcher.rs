@@ -300,12 +300,14 @@ impl RequestDispatcher {
             Ok(()) => self.send_dispatcher.send(spec, command, sends).await,
             Err(exceeded) => Err(self.context.explain_overload(Refusal::busy(exceeded))),
         };
-        outcome.or_else(|refusal| {
-            if !refusal.needs_leader {
-                self.context.stats.count_put_failed(1);
+        let Err(refusal) = outcome else { return Ok(()) };
+        if !refusal.needs_leader {
+            if Box::pin(self.send_dispatcher.defer_instead(command)).await {
+                return Ok(());
             }
-            self.refuse(command, refusal)
-        })
+            self.context.stats.count_put_failed(1);
+        }
+        self.refuse(command, refusal)
     }
 
     /// Returns when the client's socket was last read, on the clock used for message timestamps.

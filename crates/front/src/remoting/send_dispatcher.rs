@@ -71,9 +71,6 @@ impl SendDispatcher {
         command: &Command,
         sends: &mut SendBatch,
     ) -> Result<(), Refusal> {
-        if Keeper::of(command) == Some(Keeper::Broker) && Box::pin(self.defer_on_full_disk(command)).await {
-            return Ok(());
-        }
         // A message that is sent back may need two new topics: its group's retry and dead-letter topics.
         for created in 0.. {
             match self.encode(spec, command, sends) {
@@ -92,11 +89,11 @@ impl SendDispatcher {
         Err(Refusal::unavailable("the topic was deleted while the message was sent"))
     }
 
-    /// Answers a send-back that only this process would remember, if its message can be deferred in place of a copy for which
-    /// the disks have no room. Returns false if the request has to take the usual way.
-    async fn defer_on_full_disk(&self, command: &Command) -> bool {
-        let is_full = self.context.replica.group().check_disk_space().is_err();
-        let Some(header) = SendBackHeader::decode(command).ok().filter(|_| is_full) else { return false };
+    /// Defers the message of a refused send-back whose client would drop it, and answers with success. Returns false if the
+    /// refusal stands.
+    pub(crate) async fn defer_instead(&self, command: &Command) -> bool {
+        let is_dropped = Keeper::of(command) == Some(Keeper::Broker);
+        let Some(header) = SendBackHeader::decode(command).ok().filter(|_| is_dropped) else { return false };
         let deferred = self.context.broker.defer_failed_message(&convert_send_back(command, &header)).await;
         deferred.inspect(|()| self.channel.append(|out| write_result(out, command, Reply::empty()))).is_ok()
     }

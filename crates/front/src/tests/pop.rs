@@ -37,6 +37,7 @@ pub(super) fn pop_of(max_msg_nums: i32) -> PopHeader {
 struct Held {
     body: String,
     reconsume_times: i32,
+    born_ms: i64,
     ack: AckHeader,
 }
 
@@ -71,6 +72,7 @@ impl Client {
         let held = RecordIter::new(&answer.body).map(Result::unwrap).map(|record| Held {
             body: String::from_utf8(record.body().to_vec()).unwrap(),
             reconsume_times: record.reconsume_times(),
+            born_ms: record.born_timestamp_ms(),
             ack: AckHeader::of_message(
                 "G",
                 "broker-a",

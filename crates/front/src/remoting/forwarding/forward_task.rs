@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use raftmq_world::hash::HashMap;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -92,7 +91,6 @@ async fn serve_locally(queue: &ForwardQueue, dispatcher: &mut RequestDispatcher)
     let count = requests.len();
     let mut sends = SendBatch::with_capacity(requests.iter().map(|request| request.frame.len()).sum());
     let mut submitted = Vec::new();
-    let mut refusals = BytesMut::new();
     while let Some(mut request) = requests.pop_front() {
         // The earlier requests may have taken so long that the client has given this one up.
         if request.reply_to.keeper.is_some() && request.deadline <= Instant::now() {
@@ -113,18 +111,15 @@ async fn serve_locally(queue: &ForwardQueue, dispatcher: &mut RequestDispatcher)
             // This member may serve again in a moment, and the later requests must not be the first then.
             requests.drain(..).for_each(|later| queue.requeue(later));
         } else {
-            queue.retry_or_give_up(request, refusal, &mut refusals);
+            queue.retry_or_give_up(request, refusal);
         }
     }
     dispatcher.finish(&mut sends);
     for (mut request, refusal) in submitted {
         if let Ok(refusal) = refusal.await {
             request.guard = Some(queue.open_request(request.frame.len()));
-            queue.retry_or_give_up(request, refusal, &mut refusals);
+            queue.retry_or_give_up(request, refusal);
         }
-    }
-    if !refusals.is_empty() {
-        queue.channel.write(|out| out.extend_from_slice(&refusals));
     }
     queue.count_forwarded(count);
 }

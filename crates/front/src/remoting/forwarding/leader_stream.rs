@@ -303,7 +303,7 @@ fn copy_replies(
         }
         if request.reply_to.keeper.is_some() && code != response::SUCCESS {
             let refusal = Command::decode(frame).ok().and_then(|answer| Refusal::check(answer).err());
-            queue.retry_or_give_up(request, refusal.unwrap_or_else(Refusal::leader_gone), out);
+            queue.retry_or_give_up(request, refusal.unwrap_or_else(Refusal::leader_gone));
             continue;
         }
         let waited = now.saturating_duration_since(request.forwarded_at);

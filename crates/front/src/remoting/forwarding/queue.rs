@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::remoting::requests;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_world::hash::HashSet;
 use tokio::sync::Notify;
@@ -151,18 +151,22 @@ impl ForwardQueue {
         self.context.stats.count_refusals(requests::is_send(reply_to.code), refusal, 1);
         if let Some(keeper) = reply_to.keeper {
             keeper.log_failure(&self.context, &self.channel, refusal);
+            if keeper == Keeper::Broker {
+                // The caller may have locked the channel's output.
+                let channel = self.channel.clone();
+                raftmq_world::spawn(async move { channel.close() });
+            }
+            return false;
         }
-        !reply_to.is_oneway && reply_to.keeper != Some(Keeper::Client) && !refusal.is_withheld(reply_to.code)
+        !reply_to.is_oneway && !refusal.is_withheld(reply_to.code)
     }
 
-    /// Queues a held request again after the leader has refused it. If another attempt is useless, gives the request up and
-    /// appends its answer, if any, to `out`.
-    pub(super) fn retry_or_give_up(&self, request: Request, refusal: Refusal, out: &mut BytesMut) {
-        let reply_to = request.reply_to;
-        if reply_to.keeper.is_some_and(|keeper| keeper.retries_after(&refusal)) {
+    /// Queues a held request again after the leader has refused it, or gives it up if another attempt is useless.
+    pub(super) fn retry_or_give_up(&self, request: Request, refusal: Refusal) {
+        if request.reply_to.keeper.is_some_and(|keeper| keeper.retries_after(&refusal)) {
             self.requeue(request.retry_after(refusal));
-        } else if self.record_refusal(&reply_to, &refusal) {
-            refusal.write(out, reply_to.serialization, reply_to.opaque);
+        } else {
+            self.record_refusal(&request.reply_to, &refusal);
         }
     }
 

@@ -17,7 +17,7 @@ use crate::limits::{
 use crate::network::channel::Channel;
 use crate::remoting::hand_backs::Keeper;
 use crate::remoting::requests::{self, RequestSpec};
-use crate::reply::{Refusal, may_be_refused};
+use crate::reply::{Refusal, RefusalReason, may_be_refused};
 
 /// A client's request that is being forwarded to the leader.
 pub(super) struct Request {
@@ -32,6 +32,9 @@ pub(super) struct Request {
     pub(super) is_pull: bool,
     /// Time at which the request is refused if no leader has received it.
     pub(super) deadline: Instant,
+    /// The deadline that a kept request has once a leader has refused it. Its client still waits until then, and would
+    /// afterwards commit past the message.
+    pub(super) deadline_if_refused: Instant,
     /// True for a send whose deadline was extended, as no other broker group accepts its topic.
     pub(super) is_deadline_extended: bool,
     /// Time at which the request was last sent to a leader.
@@ -68,6 +71,7 @@ impl Request {
             is_send: requests::is_send(command.code),
             is_pull: spec.is_some_and(RequestSpec::is_long_poll),
             deadline: now + if kept.is_some() { KEPT_SEND_BACK_TIME_MAX } else { reply_to.max_wait() },
+            deadline_if_refused: now + reply_to.max_wait(),
             is_deadline_extended: false,
             forwarded_at: now,
             not_before: None,
@@ -99,8 +103,11 @@ impl Request {
     /// Returns a held request with a growing delay before its next attempt.
     pub(super) fn retry_after(self, refusal: Refusal) -> Self {
         let delay = HELD_RETRY_DELAY_MIN.saturating_mul(2_u32.saturating_pow(self.refused_attempts));
+        let is_refused = self.kept.is_some() && refusal.reason != RefusalReason::OutcomeUnknown;
+        let deadline = if is_refused { self.deadline_if_refused } else { self.deadline };
         Self {
-            not_before: Some(self.deadline.min(Instant::now() + delay.min(HELD_RETRY_DELAY_MAX))),
+            deadline,
+            not_before: Some(deadline.min(Instant::now() + delay.min(HELD_RETRY_DELAY_MAX))),
             last_refusal: Some(Box::new(refusal)),
             refused_attempts: self.refused_attempts + 1,
             ..self

@@ -8,18 +8,16 @@ use std::time::Duration;
 
 use raftmq_broker::consume::pop::{Popped, PoppedBatch};
 use raftmq_broker::state::{PopQueue, Receipt};
+use raftmq_message::record::BORN_TIMESTAMP_AT;
 use raftmq_message::{RecordIter, RecordView};
 use raftmq_remoting::body::RunningProperties;
-use raftmq_remoting::codes::response;
-use raftmq_remoting::fastjson;
 use raftmq_remoting::header::PopHeader;
 use raftmq_store::LogSlice;
 
 use crate::group::group_context::GroupContext;
-use crate::limits::{HEARTBEAT_BYTES_MAX, SUBSCRIPTION_REFRESH_TIMEOUT};
-use crate::network::calls::running_info_request;
 use crate::network::channel::{Channel, RetryLimit};
 use crate::remoting::handlers::child_records::reconsume_times_at;
+use crate::remoting::handlers::subscription_refresh::ask_running_info;
 
 /// The client's four hours, less some time for its listener and for a difference between the clocks.
 const DISCARDED_AGE_MS: i64 = (4 * 60 - 30) * 60_000;
@@ -31,21 +29,39 @@ const RETRY_LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Treatment {
     Deliver,
-    /// The client gets this count of retries in place of the true one.
-    Show(i32),
+    /// The client gets this count of retries and this time of birth in place of the true ones.
+    Show {
+        times: i32,
+        born_ms: i64,
+    },
     DeadLetter,
 }
 
-/// Decides about a message with `times` retries. `limit` is `None` if the client has not told its limit.
-fn treatment(times: i32, limit: Option<i32>, is_retry: bool, is_old: bool) -> Treatment {
-    match limit {
-        _ if times == 0 => Treatment::Deliver,
-        None => Treatment::Show(0),
-        Some(limit) if times < limit || times == limit && !is_old => Treatment::Deliver,
-        // The count is that of another consumer group, as in a dead letter.
-        Some(_) if !is_retry => Treatment::Show(0),
-        Some(limit) if times == limit => Treatment::Show(limit - 1),
-        Some(_) => Treatment::DeadLetter,
+/// What decides whether a client would throw a message away.
+#[derive(Clone, Copy)]
+struct Discarding {
+    /// `None` if the client has not told its limit of retries, which may then be 0.
+    limit: Option<i32>,
+    /// A message that was born before this time is old.
+    old_before_ms: i64,
+}
+
+impl Discarding {
+    /// Decides about a message with `times` retries.
+    fn treatment(self, times: i32, born_ms: i64, is_retry: bool) -> Treatment {
+        let limit = self.limit.unwrap_or(0);
+        if times < limit || times == limit && born_ms >= self.old_before_ms {
+            return Treatment::Deliver;
+        }
+        if times > limit && is_retry && self.limit.is_some() {
+            return Treatment::DeadLetter;
+        }
+        // Outside the retry queues, a count is that of another consumer group, as in a dead letter.
+        let times = if times > limit || !is_retry { 0 } else { times };
+        Treatment::Show {
+            times,
+            born_ms: if times == limit { born_ms.max(self.old_before_ms) } else { born_ms },
+        }
     }
 }
 
@@ -57,26 +73,26 @@ pub(super) async fn guard_last_retries(
     popped: &mut Popped,
 ) {
     let group = &header.consumer_group;
-    let has_retries = |batch: &PoppedBatch| {
+    let old_before_ms = popped.popped_ms - DISCARDED_AGE_MS;
+    let is_at_risk = |batch: &PoppedBatch| {
         let mut records = batch.records.iter().flat_map(|run| RecordIter::new(run).flatten());
-        records.any(|record| record.reconsume_times() > 0)
+        records.any(|record| record.reconsume_times() > 0 || record.born_timestamp_ms() < old_before_ms)
             || batch.messages.iter().any(|(_, attempts)| *attempts > 0)
     };
     // A push consumer pops only in this mode.
     if header.order
-        || !popped.batches.iter().any(has_retries)
+        || !popped.batches.iter().any(is_at_risk)
         || !context.broker.consumer_groups().request_mode(group, &header.topic).is_pop
     {
         return;
     }
-    let limit = retry_limit(context, channel, group).await;
-    let born_max_ms = popped.popped_ms - DISCARDED_AGE_MS;
+    let discarding = Discarding { limit: retry_limit(context, channel, group).await, old_before_ms };
     let service = context.broker.pop_service();
     for batch in &mut popped.batches {
         let is_retry = batch.is_retry;
         let treat = |record: &RecordView<'_>, attempts: u32| {
             let times = record.reconsume_times().saturating_add_unsigned(attempts);
-            treatment(times, limit, is_retry, record.born_timestamp_ms() <= born_max_ms)
+            discarding.treatment(times, record.born_timestamp_ms(), is_retry)
         };
         for (topic, offset) in apply(batch, treat) {
             let receipt = Receipt { offset, popped_ms: popped.popped_ms };
@@ -102,12 +118,7 @@ async fn retry_limit(context: &GroupContext, channel: &Channel, group: &str) -> 
         }
     }
     let (client, _) = context.broker.clients().member(group, channel.id)?;
-    let answer =
-        client.connection.call(running_info_request(group, &client.id), SUBSCRIPTION_REFRESH_TIMEOUT).await;
-    let answer = answer
-        .ok()
-        .filter(|answer| answer.code == response::SUCCESS && answer.body.len() <= HEARTBEAT_BYTES_MAX);
-    let running = answer.and_then(|answer| fastjson::parse::<RunningProperties>(&answer.body).ok());
+    let running = ask_running_info::<RunningProperties>(&client, group).await.ok();
     let limit =
         running.map(|running| match running.properties.max_reconsume_times.map(|text| text.parse()) {
             // This is no push consumer, so it discards nothing.
@@ -133,10 +144,11 @@ fn apply(batch: &mut PoppedBatch, treat: impl Fn(&RecordView<'_>, u32) -> Treatm
                     batch.messages.push((offset, attempts));
                     batch.records.push(own);
                 }
-                Treatment::Show(times) => {
+                Treatment::Show { times, born_ms } => {
                     let mut copy = own.to_vec();
                     copy[reconsume_times_at(&record)..][..size_of::<i32>()]
                         .copy_from_slice(&times.to_be_bytes());
+                    copy[BORN_TIMESTAMP_AT..][..size_of::<i64>()].copy_from_slice(&born_ms.to_be_bytes());
                     batch.messages.push((offset, 0));
                     batch.records.push(LogSlice::of_copy(own.physical_offset(), copy.into()));
                 }
@@ -152,19 +164,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_gets_no_count_at_which_it_would_discard_a_message() {
-        for (times, limit) in (0..20).flat_map(|times| (1..20).map(move |limit| (times, limit))) {
-            for (is_retry, is_old) in [(false, false), (false, true), (true, false), (true, true)] {
+    fn client_gets_no_message_that_it_would_discard() {
+        const OLD_BEFORE_MS: i64 = 100;
+        for (times, limit) in (0..20).flat_map(|times| (0..20).map(move |limit| (times, limit))) {
+            for (is_retry, born_ms) in [(false, 1), (false, 200), (true, 1), (true, 200)] {
                 for told in [Some(limit), None] {
-                    let shown = match treatment(times, told, is_retry, is_old) {
-                        Treatment::Deliver => times,
-                        Treatment::Show(shown) => shown,
+                    let discarding = Discarding { limit: told, old_before_ms: OLD_BEFORE_MS };
+                    let (shown, born_ms) = match discarding.treatment(times, born_ms, is_retry) {
+                        Treatment::Deliver => (times, born_ms),
+                        Treatment::Show { times, born_ms } => (times, born_ms),
                         Treatment::DeadLetter => {
                             assert!(is_retry && times > limit, "the message has had all its retries");
                             continue;
                         }
                     };
-                    assert!(shown < limit || shown == limit && !is_old, "{times} of {limit}");
+                    assert!(
+                        shown < limit || shown == limit && born_ms >= OLD_BEFORE_MS,
+                        "{times} of {limit}"
+                    );
                 }
             }
         }

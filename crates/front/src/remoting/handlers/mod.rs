@@ -20,6 +20,7 @@
 //! | `queries` | messages by id and by key, entries of consume queues |
 //! | `recall` | recalls of delayed messages |
 //! | `replies` | replies in RocketMQ's request-reply messaging |
+//! | `rewinds` | the position of an old C++ consumer after a lost connection |
 //! | `sending`, `send_batch` | sends and messages that consumers send back |
 //! | `topic_config`, `group_config`, `config_lists` | settings of topics and of consumer groups; answers to lists of them |
 //! | `transactions` | commits and rollbacks |
@@ -49,6 +50,7 @@ pub(crate) mod pull;
 pub(crate) mod queries;
 pub(crate) mod recall;
 pub(crate) mod replies;
+mod rewinds;
 pub(crate) mod runtime_info;
 pub(crate) mod send_batch;
 pub(crate) mod sending;

@@ -14,6 +14,7 @@ use raftmq_store::Boundary;
 use crate::group::group_context::GroupContext;
 use crate::group::late_starts::Starter;
 use crate::network::channel::Channel;
+use crate::remoting::handlers::rewinds::DoubtedPosition;
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
 use raftmq_broker::consume::owed::is_bound;
@@ -125,6 +126,12 @@ pub(crate) fn update_consumer_offset(
     let committed = u64::try_from(header.commit_offset).map_err(|_| {
         Refusal::error(format!("commitOffset[{}] must not be negative", header.commit_offset))
     })?;
+    if DoubtedPosition::of(context, channel, command, group, topic, header.queue_id)
+        .is_some_and(|position| position.may_skip(committed))
+    {
+        let remark = "the offset is ignored until the consumer has pulled from the stored one";
+        return Err(Refusal::new(response::SUCCESS, remark));
+    }
     let commit_outcome =
         match context.broker.is_commit_from_before_reset(channel.id, group, topic, queue_id, committed) {
             true => CommitOutcome::Ignored,

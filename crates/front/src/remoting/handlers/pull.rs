@@ -20,8 +20,10 @@ use crate::group::waiting_reads::pull_within_share;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
 use crate::network::shares::{Budget, Claim};
+use crate::remoting::hand_backs::is_old_cpp;
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
+use crate::remoting::handlers::rewinds::DoubtedPosition;
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -67,7 +69,21 @@ pub(crate) async fn serve_pull(
     command: &Command,
     mut before_waiting: impl FnMut(),
 ) -> Result<(), Refusal> {
-    let header = PullHeader::decode(command)?;
+    let mut header = PullHeader::decode(command)?;
+    let PullHeader { consumer_group, topic, queue_id, .. } = &header;
+    if let Some(position) = DoubtedPosition::of(context, channel, command, consumer_group, topic, *queue_id)
+        && context.leader_term().is_ok()
+        && let Some(offset) = position.check_pull(&header)
+    {
+        let remark = "the consumer may have dropped failed messages, so it goes back to the stored offset";
+        channel.append(|out| write_retry_reply(out, command.opaque, command.serialization, offset, remark));
+        return Ok(());
+    }
+    let is_old_cpp = is_old_cpp(command);
+    if is_old_cpp {
+        // After it has gone back, the client still commits its former position for a moment.
+        header.commit_offset = header.commit_offset.min(header.queue_offset);
+    }
     let group = match context.broker.pull_service().group(&header.consumer_group) {
         Some(group) => group,
         None => {
@@ -82,7 +98,7 @@ pub(crate) async fn serve_pull(
             }
         }
     };
-    let reply_to = ReplyTarget { opaque: command.opaque, serialization: command.serialization };
+    let reply_to = ReplyTarget { opaque: command.opaque, serialization: command.serialization, is_old_cpp };
     let waiter = || -> Box<dyn PullResponder> {
         Box::new(PullWaiter {
             context: Arc::downgrade(context),
@@ -169,7 +185,7 @@ impl PullResponder for PullWaiter {
         let Some(context) = self.context.upgrade() else { return };
         let refusal = Refusal::from(error);
         log_refusal(&context, &self.channel, group, topic, self.version, &refusal);
-        let ReplyTarget { opaque, serialization } = self.reply_to;
+        let ReplyTarget { opaque, serialization, .. } = self.reply_to;
         self.channel.append(|out| {
             if refusal.needs_leader {
                 // The client repeats the pull at once, and this member then forwards it to the new leader.
@@ -206,6 +222,8 @@ pub(crate) fn write_retry_reply(
 struct ReplyTarget {
     opaque: i32,
     serialization: Serialization,
+    /// Such a client is never sent to a follower, because the leader believes its commits only after its pulls.
+    is_old_cpp: bool,
 }
 
 impl ReplyTarget {
@@ -242,9 +260,9 @@ impl ReplyTarget {
 
     /// Appends the answer's header and records. `len` is the total size of the records.
     fn write(self, channel: &Channel, code: i32, remark: &str, result: &PullResult, len: usize) {
-        let Self { opaque, serialization } = self;
+        let Self { opaque, serialization, is_old_cpp } = self;
         let fields = PullResponse {
-            suggest_which_broker_id: result.suggested_reader as i64,
+            suggest_which_broker_id: if is_old_cpp { 0 } else { result.suggested_reader as i64 },
             next_begin_offset: result.next_offset,
             min_offset: result.min_offset,
             max_offset: result.max_offset,

@@ -17,6 +17,7 @@ use raftmq_remoting::body::RunningSubscriptions;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::PullHeader;
 use raftmq_remoting::{Command, fastjson};
+use serde::de::DeserializeOwned;
 
 use crate::bodies::subscription_from;
 use crate::group::group_context::GroupContext;
@@ -109,18 +110,7 @@ async fn refresh_subscriptions(
     client: &Client<ClientConnection>,
     group: &str,
 ) -> Result<(), String> {
-    let request = running_info_request(group, &client.id);
-    let answer = client
-        .connection
-        .call(request, SUBSCRIPTION_REFRESH_TIMEOUT)
-        .await
-        .map_err(|error| error.to_string())?;
-    let code = answer.code;
-    let len = answer.body.len();
-    if code != response::SUCCESS || len > HEARTBEAT_BYTES_MAX {
-        return Err(format!("code {code} with {len} bytes: {}", answer.remark.unwrap_or_default()));
-    }
-    let running: RunningSubscriptions = fastjson::parse(&answer.body).map_err(|error| error.to_string())?;
+    let running: RunningSubscriptions = ask_running_info(client, group).await?;
     if running.subscription_set.is_empty() {
         return Err("the answer contains no subscriptions".to_owned());
     }
@@ -133,4 +123,23 @@ async fn refresh_subscriptions(
     let subscriptions = running.subscription_set.iter().map(subscription_from).collect();
     let consumer = ConsumerData { subscriptions, ..member.1 };
     join_consumer_group(context, &consumer, false, &member.0).map_err(|refusal| refusal.remark.into_owned())
+}
+
+/// Asks a consumer how it runs, and returns the part of the answer that `T` names.
+pub(super) async fn ask_running_info<T: DeserializeOwned>(
+    client: &Client<ClientConnection>,
+    group: &str,
+) -> Result<T, String> {
+    let request = running_info_request(group, &client.id);
+    let answer = client
+        .connection
+        .call(request, SUBSCRIPTION_REFRESH_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
+    let code = answer.code;
+    let len = answer.body.len();
+    if code != response::SUCCESS || len > HEARTBEAT_BYTES_MAX {
+        return Err(format!("code {code} with {len} bytes: {}", answer.remark.unwrap_or_default()));
+    }
+    fastjson::parse(&answer.body).map_err(|error| error.to_string())
 }

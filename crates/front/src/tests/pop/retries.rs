@@ -237,47 +237,65 @@ async fn last_commit_of_a_consumer_that_pulled_undoes_no_reset() {
     f.stop().await;
 }
 
+/// Pops as Java's push consumer with this limit of retries. A consumer without a limit has not registered yet.
+async fn pop_as_java(client: &mut Client, limit: Option<&str>) -> Vec<Held> {
+    let mode = MessageRequestMode {
+        topic: "T".into(),
+        consumer_group: "G".into(),
+        mode: "POP".into(),
+        pop_share_queue_num: -1,
+    };
+    let set_mode = request_with(request::SET_MESSAGE_REQUEST_MODE, &[]);
+    client.call_ok(set_mode.with_body(fastjson::to_vec(&mode).unwrap())).await;
+    let pop =
+        Command { language: language::JAVA, ..Command::request(request::POP_MESSAGE, pop_of(1).to_ext()) };
+    if let Some(limit) = limit {
+        assert_eq!(
+            client.call_for_code(heartbeat("c", consumer("G", &[("T", "*", 1)]))).await,
+            response::SUCCESS
+        );
+        client.write([pop]).await;
+        let question = client.next_request().await;
+        let properties = [("maxReconsumeTimes".to_owned(), limit.to_owned())].into();
+        let info = ConsumerRunningInfo { properties, ..Default::default() }.to_json().unwrap();
+        client.reply(&Command::response_to(&question, response::SUCCESS).with_body(info)).await;
+    } else {
+        client.write([pop]).await;
+    }
+    client.read_popped().await
+}
+
+/// Returns true if Java's client would take the message for an old one. The messages of these tests were born in 1970.
+fn looks_old(f: &Fixture, held: &Held) -> bool {
+    f.group.clock().now_ms() - held.born_ms > 4 * 3_600_000
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retry_that_java_would_discard_gets_a_lower_count_or_becomes_a_dead_letter() {
-    // The messages of these tests were born in 1970. A consumer without a limit has not registered yet.
-    for (limit, shown) in [(Some("0"), None), (Some("1"), Some(0)), (Some("-1"), Some(1)), (None, Some(0))] {
+async fn retry_that_java_would_discard_looks_younger_or_becomes_a_dead_letter() {
+    for (limit, shown) in [
+        (Some("0"), None),
+        (Some("1"), Some((1, false))),
+        (Some("-1"), Some((1, true))),
+        (None, Some((0, false))),
+    ] {
         let (f, mut client) = start_with(&["a"]).await;
         fail_next(&f, &mut client).await;
-        let mode = MessageRequestMode {
-            topic: "T".into(),
-            consumer_group: "G".into(),
-            mode: "POP".into(),
-            pop_share_queue_num: -1,
-        };
-        client
-            .call_ok(
-                request_with(request::SET_MESSAGE_REQUEST_MODE, &[])
-                    .with_body(fastjson::to_vec(&mode).unwrap()),
-            )
-            .await;
-        let pop = Command {
-            language: language::JAVA,
-            ..Command::request(request::POP_MESSAGE, pop_of(1).to_ext())
-        };
-        if let Some(limit) = limit {
-            assert_eq!(
-                client.call_for_code(heartbeat("c", consumer("G", &[("T", "*", 1)]))).await,
-                response::SUCCESS
-            );
-            client.write([pop]).await;
-            let question = client.next_request().await;
-            let properties = [("maxReconsumeTimes".to_owned(), limit.to_owned())].into();
-            let info = ConsumerRunningInfo { properties, ..Default::default() }.to_json().unwrap();
-            client.reply(&Command::response_to(&question, response::SUCCESS).with_body(info)).await;
-        } else {
-            client.write([pop]).await;
-        }
-        let held = client.read_popped().await;
-        assert_eq!(held.first().map(|held| held.reconsume_times), shown, "{limit:?}");
+        let held = pop_as_java(&mut client, limit).await;
+        assert_eq!(held.first().map(|held| (held.reconsume_times, looks_old(&f, held))), shown, "{limit:?}");
         if let Some(held) = held.first() {
             client.write([held.release()]).await;
         }
         f.wait_until(|f| (lag(f, "G"), fate(f, 0)) == (0, Fate::Dead)).await;
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_message_looks_younger_only_to_a_java_consumer_without_retries() {
+    for (limit, is_old) in [("0", false), ("1", true)] {
+        let (f, mut client) = start_with(&["a"]).await;
+        let held = pop_as_java(&mut client, Some(limit)).await;
+        assert_eq!((held[0].reconsume_times, looks_old(&f, &held[0])), (0, is_old));
         f.stop().await;
     }
 }

@@ -242,8 +242,15 @@ fn count_kept(broker: &BrokerServer) -> usize {
     KEPT_SEND_BACKS_MAX - broker.context.process.kept_send_backs.available_permits()
 }
 
+/// Fails unless `broker` closes the connection of an old C++ client without answering this request.
+async fn assert_disconnected(broker: &BrokerServer, request: Command) {
+    let mut client = Client::connect(broker.address).await;
+    client.write([from_cpp(63, request)]).await;
+    assert!(client.read().await.is_none());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn send_back_of_old_cpp_client_is_stored_after_the_client_has_gone() {
+async fn refused_send_back_of_old_cpp_client_is_deferred_or_ends_its_connection() {
     let group = SharedGroup::start(Limits::default()).await;
     let SharedGroup { leader, follower, .. } = &group;
     let mut client = Client::connect(leader.address).await;
@@ -252,27 +259,78 @@ async fn send_back_of_old_cpp_client_is_stored_after_the_client_has_gone() {
     wait_until(|| count_retries(leader) == 1).await;
     let request = by("alice", send_back(offset, 0));
 
-    let claim = account(leader, "alice").claim(Budget::InFlight, Limits::default().bytes_in_flight + 1);
+    let _claim = account(leader, "alice").claim(Budget::InFlight, Limits::default().bytes_in_flight + 1);
     for broker in [leader, follower] {
         let mut client = Client::connect(broker.address).await;
         let newer = client.call(from_cpp(333, request.clone())).await;
         assert_eq!(newer.code, response::SERVICE_NOT_AVAILABLE, "this client keeps the message");
-        client.write([from_cpp(63, request.clone())]).await;
-        wait_until(|| count_kept(broker) == 1).await;
+        client.call_ok(from_cpp(63, request.clone())).await;
+        assert_eq!(leader.state().deferred.count_of(CONSUMER_GROUP), 1);
+        assert_disconnected(broker, by("bob", send_back(1, 0))).await;
+        assert_disconnected(broker, by("mallory", send_back(offset, 0))).await;
     }
-    // A request beyond the limit is given up at the usual deadline, which has then passed for the kept ones too.
-    let permits = leader.context.process.kept_send_backs.clone();
-    let _others = permits.acquire_many_owned(KEPT_SEND_BACKS_MAX as u32 - 1).await.unwrap();
-    let beyond_limit = Client::connect(leader.address).await.call(from_cpp(63, request)).await;
-    assert_eq!(beyond_limit.code, response::SERVICE_NOT_AVAILABLE);
-
-    drop(claim);
-    wait_until(|| count_kept(leader) == KEPT_SEND_BACKS_MAX - 1 && count_kept(follower) == 0).await;
-    wait_until(|| count_retries(leader) == 3).await;
-    let missing = by("alice", from_cpp(63, send_back(1, 0)));
-    let answer = Client::connect(follower.address).await.call(missing).await;
-    assert_eq!(answer.code, response::SYSTEM_ERROR, "a permanent error is answered");
     group.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_back_of_old_cpp_client_waits_for_a_leader_after_the_client_has_gone() {
+    let mut cluster = TestCluster::start().await;
+    let request = store_first_retry(&cluster.members[cluster.leader().await].0).await;
+    cluster.stop_majority().await;
+    let broker = &cluster.members[0].0;
+    Client::connect(broker.address).await.write([from_cpp(63, request.clone())]).await;
+    wait_until(|| count_kept(broker) == 1).await;
+
+    // A request beyond the limit is given up at the usual deadline, which has then passed for the kept one too.
+    let permits = broker.context.process.kept_send_backs.clone();
+    let _others = permits.acquire_many_owned(KEPT_SEND_BACKS_MAX as u32 - 1).await.unwrap();
+    assert_disconnected(broker, request).await;
+    assert_eq!(count_kept(broker), KEPT_SEND_BACKS_MAX);
+    cluster.stop().await;
+}
+
+/// Pulls as a push consumer that has finished everything before `offset`. Returns the answer's code and the next offset.
+async fn pull_and_commit(client: &mut Client, version: i32, offset: i64) -> (i32, i64) {
+    let mut request = from_cpp(version, pull("T", offset, 0, "*"));
+    request.ext.set("sysFlag", "5").set("commitOffset", &offset.to_string());
+    let answer = client.call(request).await;
+    (answer.code, PullResponse::decode(&answer).unwrap().next_begin_offset)
+}
+
+async fn commit_as_old_cpp(client: &mut Client, offset: &str) {
+    let fields =
+        [("consumerGroup", CONSUMER_GROUP), ("topic", "T"), ("queueId", "0"), ("commitOffset", offset)];
+    let request = Command::request(request::UPDATE_CONSUMER_OFFSET, fields.into_iter().collect());
+    client.call_ok(from_cpp(63, request)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_goes_back_to_the_stored_offset_on_a_new_connection_or_leader() {
+    let cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let stored = |at: usize| cluster.members[at].0.context.broker.offsets().get(CONSUMER_GROUP, "T", 0);
+    let mut client = cluster.client(at).await;
+    for _ in 0..5 {
+        client.call_ok(send("T", "x")).await;
+    }
+    assert!(cluster.members[at].0.context.replica.wait_until_visible().await);
+    assert_eq!(pull_and_commit(&mut client, 63, 0).await, (response::SUCCESS, 5));
+    commit_as_old_cpp(&mut client, "1").await;
+    assert_eq!(stored(at), Some(1));
+
+    for (member, offset) in [(at, 1), ((at + 1) % 3, 2)] {
+        client = cluster.client(member).await;
+        commit_as_old_cpp(&mut client, "5").await;
+        assert_eq!(pull_and_commit(&mut client, 63, 5).await, (response::PULL_RETRY_IMMEDIATELY, offset));
+        assert_eq!(stored(at), Some(offset as u64));
+        assert_eq!(pull_and_commit(&mut client, 63, offset).await, (response::SUCCESS, 5));
+        commit_as_old_cpp(&mut client, &(offset + 1).to_string()).await;
+    }
+
+    let mut newer = cluster.transfer_leadership().await;
+    assert_eq!(pull_and_commit(&mut client, 63, 5).await, (response::PULL_RETRY_IMMEDIATELY, 3));
+    assert_eq!(pull_and_commit(&mut newer, 333, 4).await, (response::SUCCESS, 5));
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
