@@ -11,7 +11,6 @@ from lib.network import address
 from deployed.application import Application
 from deployed.clients import CLIENTS
 from deployed.history import Kind, Span, now_ms
-from deployed.judges.client_bugs import RECONNECTION_MS, SEND_BACK_MS
 from deployed.judges.ledger import Ledger
 from deployed.shop import ORDERS
 from deployed.stage import Stage
@@ -21,6 +20,10 @@ REPLICAS = 3
 NO_PERMISSION = 16
 # A client that has not reported a result after this time has lost its connection.
 STRANDED_MS = 10_000
+# The report of a result times out after this time.
+REPORT_MS = 3000
+# A client can go on using a dead connection for this long.
+RECONNECTION_MS = 35_000
 
 
 def check_layout(operator: Operator, is_even: bool = False) -> None:
@@ -96,7 +99,7 @@ def release_stranded_messages(application: Application) -> None:
             message = ledger.messages[held["content"]["keys"][0]]
             for last in ledger.deliveries(group, message)[-1:]:
                 is_finished = held["popped_ms"] <= last.ended_ms < now_ms() - STRANDED_MS
-                report = Span(began_ms=last.ended_ms, ended_ms=last.ended_ms + SEND_BACK_MS)
+                report = Span(began_ms=last.ended_ms, ended_ms=last.ended_ms + REPORT_MS)
                 if is_finished and ledger.faults_around(report, RECONNECTION_MS):
                     position = "{broker}/{queue}/{offset}".format(**held)
                     # The lease may have ended by itself meanwhile.

@@ -23,7 +23,7 @@ use crate::network::shares::{Budget, Claim};
 use crate::remoting::hand_backs::is_old_cpp;
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
-use crate::remoting::handlers::rewinds::DoubtedPosition;
+use crate::remoting::handlers::rewinds::{DoubtedPosition, name_store_host};
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -73,7 +73,7 @@ pub(crate) async fn serve_pull(
     let PullHeader { consumer_group, topic, queue_id, .. } = &header;
     if let Some(position) = DoubtedPosition::of(context, channel, command, consumer_group, topic, *queue_id)
         && context.leader_term().is_ok()
-        && let Some(offset) = position.check_pull(&header)
+        && let Some(offset) = position.check_pull(&mut header)
     {
         let remark = "the consumer may have dropped failed messages, so it goes back to the stored offset";
         channel.append(|out| write_retry_reply(out, command.opaque, command.serialization, offset, remark));
@@ -248,6 +248,9 @@ impl ReplyTarget {
             remark = "[BUSY]too many bytes are waiting to be sent";
             result.next_offset = result.requested_offset;
             result.records.clear();
+        }
+        if self.is_old_cpp {
+            name_store_host(&mut result.records, context.config.store_host);
         }
         let len = result.records.iter().map(|slice| slice.len()).sum();
         if result.records.is_empty() {

@@ -2,11 +2,16 @@
 //!
 //! Up to 1.2.4 that client goes on after a failed send-back, even one that never reached a broker. So the broker believes its
 //! position in a queue only after it has pulled from the stored offset over the same channel. A new connection and a new leader
-//! both mean a new channel.
+//! both mean a new channel. The client addresses a send-back to the store host in its message, so that has to be a running node.
 
-use raftmq_broker::clients::ConsumeType;
+use std::net::SocketAddr;
+
+use raftmq_broker::clients::{ConsumeSettings, ConsumeType, MessageModel};
+use raftmq_message::RecordIter;
+use raftmq_message::record::store_timestamp_at;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{PullHeader, pull_flag};
+use raftmq_store::LogSlice;
 use raftmq_world::hash::hash_of;
 
 use crate::group::group_context::GroupContext;
@@ -20,6 +25,8 @@ pub(super) struct DoubtedPosition<'a> {
     /// The hash of the consumer group and the queue.
     queue: u64,
     stored: Option<u64>,
+    /// `None` until the consumer has registered.
+    settings: Option<ConsumeSettings>,
 }
 
 impl<'a> DoubtedPosition<'a> {
@@ -37,13 +44,15 @@ impl<'a> DoubtedPosition<'a> {
         }
         let queue = hash_of((group, topic, queue_id));
         let broker = &context.broker;
-        if channel.resumed_queues.lock().contains(&queue)
-            || broker.clients().consume_settings(group).is_some_and(|own| own.kind == ConsumeType::Actively)
-            || broker.locks().has_locks(group)
-        {
+        if channel.resumed_queues.lock().contains(&queue) {
             return None;
         }
-        Some(Self { channel, queue, stored: broker.offsets().get(group, topic, queue_id.try_into().ok()?) })
+        let settings = broker.clients().consume_settings(group);
+        if settings.is_some_and(|own| own.kind == ConsumeType::Actively) || broker.locks().has_locks(group) {
+            return None;
+        }
+        let stored = broker.offsets().get(group, topic, queue_id.try_into().ok()?);
+        Some(Self { channel, queue, stored, settings })
     }
 
     /// Returns true if a commit of this offset could pass a dropped message.
@@ -51,8 +60,13 @@ impl<'a> DoubtedPosition<'a> {
         self.stored.is_some_and(|stored| committed > stored)
     }
 
-    /// Returns the offset to which the consumer has to go back, or `None` if its pull can proceed.
-    pub(super) fn check_pull(self, pull: &PullHeader<'_>) -> Option<i64> {
+    /// Returns the offset to which the consumer has to go back, or `None` if its pull can proceed. The first pull in a queue
+    /// is made to commit its own start, so that there is an offset to go back to.
+    pub(super) fn check_pull(self, pull: &mut PullHeader<'_>) -> Option<i64> {
+        if self.stored.is_none() && self.settings.is_some_and(|own| own.model == MessageModel::Clustering) {
+            pull.sys_flag |= pull_flag::COMMIT_OFFSET;
+            pull.commit_offset = pull.queue_offset;
+        }
         match self.stored.map(u64::cast_signed).filter(|stored| *stored < pull.queue_offset) {
             // Only a push consumer that shares its queues commits with its pulls.
             Some(stored) => (pull.sys_flag & pull_flag::COMMIT_OFFSET != 0).then_some(stored),
@@ -64,6 +78,26 @@ impl<'a> DoubtedPosition<'a> {
                 resumed.insert(self.queue);
                 None
             }
+        }
+    }
+}
+
+/// Replaces each run of records that names another store host by a copy that names this one. These clients know only IPv4.
+pub(super) fn name_store_host(runs: &mut [LogSlice], host: SocketAddr) {
+    let SocketAddr::V4(own) = host else { return };
+    let bytes = [own.ip().octets(), u32::from(own.port()).to_be_bytes()].concat();
+    for run in runs {
+        let mut copy = None;
+        let mut start = 0;
+        for record in RecordIter::new(run).flatten() {
+            if record.store_host().is_ipv4() && record.store_host() != host {
+                let at = start + store_timestamp_at(record.sys_flag()) + size_of::<i64>();
+                copy.get_or_insert_with(|| run.to_vec())[at..][..bytes.len()].copy_from_slice(&bytes);
+            }
+            start += record.total_size();
+        }
+        if let Some(copy) = copy {
+            *run = LogSlice::of_copy(run.physical_offset(), copy.into());
         }
     }
 }

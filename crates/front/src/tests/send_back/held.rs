@@ -362,3 +362,29 @@ async fn failed_message_of_old_cpp_client_is_in_the_log_although_the_disk_is_ful
     wait_until(|| leader.state().deferred.count_of(CONSUMER_GROUP) == 0).await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_gets_a_start_to_go_back_to_and_the_present_leader_as_its_store_host() {
+    let cluster = TestCluster::start().await;
+    let mut producer = cluster.client(cluster.leader().await).await;
+    producer.call_ok(send("T", "x")).await;
+    let mut client = cluster.transfer_leadership().await;
+    let at = cluster.leader().await;
+    let context = &cluster.members[at].0.context;
+    client.call_ok(send("T", "y")).await;
+    assert!(context.replica.wait_until_visible().await);
+    let registration = heartbeat("c", consumer(CONSUMER_GROUP, &[("T", "*", 1)]));
+    assert_eq!(client.call_for_code(registration).await, response::SUCCESS);
+
+    let mut through_follower = cluster.client((at + 1) % 3).await;
+    for (version, expected) in [(333, [false, true]), (63, [true, true])] {
+        assert_eq!(context.broker.offsets().get(CONSUMER_GROUP, "T", 0), None);
+        let answer = through_follower.call_ok(from_cpp(version, pull("T", 0, 0, "*"))).await;
+        let records = RecordIter::new(&answer.body).map(Result::unwrap);
+        let are_own: Vec<_> =
+            records.map(|record| record.store_host() == context.config.store_host).collect();
+        assert_eq!(are_own, expected);
+    }
+    assert_eq!(context.broker.offsets().get(CONSUMER_GROUP, "T", 0), Some(0));
+    cluster.stop().await;
+}
