@@ -15,6 +15,8 @@ const PART_SEEDS: u64 = 50;
 const FIXED_SEEDS: u64 = 4 * PART_SEEDS;
 /// The first tier runs this many seeds, and goes on only until they have used every operation.
 const FIRST_TIER_SEEDS: u64 = 10;
+/// It goes on with these seeds first, because they use the rarest operations.
+const RARE_SEEDS: [u64; 8] = [67, 20, 33, 127, 159, 10, 158, 13];
 const FIXED_LITE_SEEDS: u64 = 15;
 const FIXED_ARCHIVE_SEEDS: u64 = 16;
 const FIXED_DEPLOYMENT_SEEDS: u64 = 12;
@@ -39,7 +41,7 @@ fn first_sequences_agree_with_the_model_and_use_every_operation() {
     }
     used.extend(of_deployments);
     used.extend(run_seeds(0..FIRST_TIER_SEEDS));
-    for seed in FIRST_TIER_SEEDS..FIXED_SEEDS {
+    for seed in RARE_SEEDS.into_iter().chain(FIRST_TIER_SEEDS..FIXED_SEEDS) {
         if coverage::unused_rows(&used).is_empty() {
             break;
         }
