@@ -9,6 +9,7 @@ use raftmq_grpc::{Method, duration_of, pb};
 use raftmq_message::RecordIter;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::{request, response};
+use raftmq_remoting::command::language;
 use raftmq_remoting::header::{AckHeader, PopResponse, PullResponse, pull_flag};
 use serde_json::json;
 
@@ -241,6 +242,11 @@ impl Consumer {
                 Verdict::Hang => false,
                 // An orderly consumer retries by itself.
                 Verdict::Fail if batch.is_orderly => false,
+                // Go's client takes any answer for a success.
+                Verdict::Fail | Verdict::GiveUp if session.imitates_go => session
+                    .call(&self.id(), Command { language: language::GO, ..send_back })
+                    .await
+                    .map(|_| true)?,
                 Verdict::Fail | Verdict::GiveUp => session.tell(&self.id(), send_back).await?,
             };
             if !is_done {

@@ -34,6 +34,8 @@ pub(super) struct Session {
     pub(super) api_node: HostId,
     /// A member that is down, and gets no requests.
     pub(super) absent: Option<HostId>,
+    /// True if pull consumers send messages back as Go's do.
+    pub(super) imitates_go: bool,
     /// Bodies are padded to this length.
     pub(super) body_bytes: usize,
     /// The connections by client id.
@@ -72,6 +74,7 @@ impl Session {
             members,
             api_node: 0,
             absent: None,
+            imitates_go: false,
             body_bytes: 0,
             remoting: BTreeMap::new(),
             grpc: BTreeMap::new(),

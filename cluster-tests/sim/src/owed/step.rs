@@ -380,6 +380,14 @@ pub enum DeployStep {
     DiscardDeferred {
         group: usize,
     },
+    /// Resets the base group to the beginning of the first topic.
+    Replay,
+    /// Resets the base group to the end of the first topic.
+    SkipBacklog,
+    /// Stops the consumers of a lane, and tries to delete it.
+    DeleteLane {
+        lane: usize,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -162,6 +162,7 @@ async fn operate(
 ) {
     let Sequence { names, steps, .. } = Sequence::local(seed, STEPS_MAX);
     let mut actors = Actors::new(Session::new(world, names, MEMBER_COUNT));
+    actors.session.imitates_go = seed % 2 == 1;
     let mut ledger = Ledger { excused: all_pairs().filter(|_| may_expire).collect(), ..Ledger::default() };
     if actors.open_all(2).await.is_err() {
         reconnect(&mut actors);

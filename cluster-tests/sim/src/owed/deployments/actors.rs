@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use raftmq_api::{ChangeGroup, CreateGroup, DeleteOffsets, DiscardDeferred, GetGroup};
+use raftmq_api::{ChangeGroup, CreateGroup, DeleteGroup, DeleteOffsets, DiscardDeferred, GetGroup};
 
-use super::model::{BASE, DEFERRED, Group, LAST_TOPIC, Model, RATE_LIMIT, Version};
+use super::model::{BASE, DEFERRED, Group, LANE_DELETED, LAST_TOPIC, Model, RATE_LIMIT, Version};
 use crate::owed::consumer::Consumer;
 use crate::owed::controller::Controller;
 use crate::owed::event::Event;
@@ -21,6 +21,8 @@ const LEASE_S: u32 = 5;
 const IDLE_TIME: &str = "2s";
 /// A new leader waits for 35 s before it takes a lane to have no consumers.
 const IDLE_TIMEOUT_S: u32 = 45;
+/// Once nothing is owed, an ended lane can be deleted within this many attempts.
+const DELETION_ATTEMPTS: u32 = 5;
 /// The pauses of healthy consumers at the end. The last pop of a consumer group counts for six seconds.
 const DRAIN_PAUSES_S: [u32; 12] = [2, 4, 2, 2, 2, 2, 4, 4, 4, 4, 10, 20];
 
@@ -130,9 +132,7 @@ impl DeploymentActors {
             DeployStep::UseProtocol { protocol } if self.consumers.is_empty() => {
                 self.model.protocol = protocol
             }
-            DeployStep::Start { client, filter, drops_topic }
-                if self.model.groups.contains_key(&client.group) =>
-            {
+            DeployStep::Start { client, filter, drops_topic } if self.exists(client.group) => {
                 let drops_topic = drops_topic && client.group == BASE;
                 self.start(session, client, Version { filter, drops_topic, is_drained: false }).await?;
                 self.controller.pause(NOTICE_MS).await?;
@@ -167,9 +167,44 @@ impl DeploymentActors {
             DeployStep::DiscardDeferred { group } if self.is_open(group) => {
                 Box::pin(self.discard(session, group)).await?;
             }
+            DeployStep::Replay => {
+                Box::pin(self.reset(session, Target::First)).await?;
+                self.model.note_replay(0);
+            }
+            DeployStep::SkipBacklog => {
+                Box::pin(self.reset(session, Target::Last)).await?;
+                self.model.note_skipped(0);
+            }
+            DeployStep::DeleteLane { lane } if self.exists(lane) => {
+                Box::pin(self.delete_lane(session, lane)).await?;
+            }
             _ => {}
         }
         Ok(())
+    }
+
+    fn exists(&self, group: usize) -> bool {
+        self.model.groups.get(&group).is_some_and(|group| !group.is_deleted)
+    }
+
+    async fn reset(&mut self, session: &mut Session, target: Target) -> Result<()> {
+        self.register_all(session).await?;
+        self.apply_events(session)?;
+        operator::reset(session, BASE, 0, target, Via::Api).await?;
+        require(Rule::Refusal, !session.events.is_empty(), || format!("the reset to {target:?} is refused"))
+    }
+
+    /// Returns true if the lane is deleted. The messages that it had stay owed to its base group.
+    async fn delete_lane(&mut self, session: &mut Session, lane: usize) -> Result<bool> {
+        self.stop_all(session, |client| client.group == lane);
+        self.controller.pause(NOTICE_MS).await?;
+        let is_deleted = session.act(DeleteGroup { group: session.names.group(lane), broker: None }).await?;
+        require(Rule::Refusal, !is_deleted || !self.is_open(lane), || {
+            format!("the running lane {lane} is deleted")
+        })?;
+        self.group_mut(lane).is_deleted = is_deleted;
+        session.used.extend(is_deleted.then(|| LANE_DELETED.to_owned()));
+        Ok(is_deleted)
     }
 
     /// Returns true for the base group, and for a lane that exists and has not ended.
@@ -320,11 +355,16 @@ impl DeploymentActors {
             self.model.groups[&BASE].filters(LAST_TOPIC).is_empty() && has_queues(show(session, BASE).await?);
         let is_deleted =
             session.act(DeleteOffsets { group: session.names.group(BASE), topic: topic.clone() }).await?;
-        // The broker also refuses while it keeps the rule of a lane that may want the base group's messages in this topic.
-        let may_be_wanted = self.model.groups.values().any(|group| group.has_had_percentage);
-        require(Rule::Refusal, is_deleted == is_allowed || may_be_wanted && !is_deleted, || {
-            format!("the deletion of offsets succeeds: {is_deleted}, but is allowed: {is_allowed}")
-        })?;
+        // A lane with a percentage wants the base group's messages too. The model does not know when an ended one is forgotten.
+        let sharers =
+            || self.model.groups.values().filter(|lane| lane.has_had_percentage && !lane.is_deleted);
+        let is_wanted = sharers().any(|lane| !lane.has_ended && !lane.filters(LAST_TOPIC).is_empty());
+        let is_allowed = is_allowed && !is_wanted;
+        require(
+            Rule::Refusal,
+            is_deleted == is_allowed || sharers().next().is_some() && !is_deleted,
+            || format!("the deletion of offsets succeeds: {is_deleted}, but is allowed: {is_allowed}"),
+        )?;
         if !is_deleted {
             return Ok(());
         }
@@ -351,7 +391,7 @@ impl DeploymentActors {
     pub(in crate::owed) async fn drain(&mut self, session: &mut Session) -> Result<()> {
         // The steps alone have to cover the tables.
         let used = session.used.clone();
-        let groups: Vec<_> = self.model.groups.keys().copied().collect();
+        let groups: Vec<_> = self.model.groups.keys().copied().filter(|group| self.exists(*group)).collect();
         for &group in &groups {
             self.pause(session, group, false).await?;
             self.limit(session, group, false).await?;
@@ -379,6 +419,17 @@ impl DeploymentActors {
             self.wait(session, pause_s).await?;
         }
         self.model.require_all_consumed()?;
-        require(Rule::Leftover, busy.is_empty(), || format!("these consumer groups keep a lag: {busy:?}"))
+        require(Rule::Leftover, busy.is_empty(), || format!("these consumer groups keep a lag: {busy:?}"))?;
+        for lane in groups.into_iter().filter(|group| self.model.groups[group].has_ended).collect::<Vec<_>>()
+        {
+            let mut attempts = 0..DELETION_ATTEMPTS;
+            while !Box::pin(self.delete_lane(session, lane)).await? {
+                require(Rule::Leftover, attempts.next().is_some(), || {
+                    format!("lane {lane} cannot be deleted")
+                })?;
+                self.wait(session, 2).await?;
+            }
+        }
+        Ok(())
     }
 }

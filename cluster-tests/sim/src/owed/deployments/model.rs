@@ -1,5 +1,6 @@
 //! The model of a base group and its lanes, which together are a *family*. It knows the one owner of each message exactly,
-//! and that a percentage lets another member get a message to which the owner does not subscribe. It does not know when a consumer meets a message, so it requires a message only if no filter could have passed over it.
+//! and that a percentage lets another member get a message to which the owner does not subscribe. It does not know when a consumer
+//! meets a message, so it requires a message only if no filter could have passed over it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,9 +27,21 @@ const HANDED_BACK: &str = "the base group gets an unread message of an ended lan
 const RETRY_HANDED_BACK: &str = "the base group gets a retry of an ended lane";
 const PASSED_ON: &str = "a member gets a message to which its owner does not subscribe";
 const LIMITED: &str = "a consumer group with a limit gets a message";
+const REPLAYED: &str = "a replay concerns a message that a lane has consumed";
+const SKIPPED: &str = "a reset skips a message of a lane";
+pub(super) const LANE_DELETED: &str = "an ended lane is deleted";
 /// The fixed sequences have to reach these situations, or their checks would prove little.
-pub const DEPLOYMENT_SITUATIONS: [&str; 6] =
-    [DEFERRED, DISCARDED, HANDED_BACK, RETRY_HANDED_BACK, PASSED_ON, LIMITED];
+pub const DEPLOYMENT_SITUATIONS: [&str; 9] = [
+    DEFERRED,
+    DISCARDED,
+    HANDED_BACK,
+    RETRY_HANDED_BACK,
+    PASSED_ON,
+    LIMITED,
+    REPLAYED,
+    SKIPPED,
+    LANE_DELETED,
+];
 
 impl LaneRule {
     pub(super) fn text(self) -> String {
@@ -72,6 +85,7 @@ pub(super) struct Group {
     pub(super) rule: Option<LaneRule>,
     pub(super) has_had_percentage: bool,
     pub(super) has_ended: bool,
+    pub(super) is_deleted: bool,
     pub(super) is_paused: bool,
     /// The times of the deliveries under the present limit and leader; `None` without a limit.
     pub(super) limited_ms: Option<Vec<i64>>,
@@ -90,8 +104,12 @@ impl Group {
 struct Message {
     topic: usize,
     /// The consumer group that the rules have chosen when the message was stored.
+    first_owner: usize,
+    /// An expression has chosen the first owner.
+    was_fenced: bool,
+    /// The member that has the message now.
     owner: usize,
-    /// An expression has chosen the owner.
+    /// An expression has chosen that member.
     is_fenced: bool,
     /// The other members whose filters count for the message.
     relatives: Vec<usize>,
@@ -104,6 +122,8 @@ struct Message {
     /// A filter may have passed over the message, or its offset was deleted.
     is_optional: bool,
     may_be_discarded: bool,
+    /// A reset has skipped the message, so it must not arrive.
+    is_skipped: bool,
     /// The broker may not know that the message was consumed, so the base group may get it from a lane.
     may_repeat: bool,
     was_delivered: bool,
@@ -217,6 +237,36 @@ impl Model {
         }
     }
 
+    /// The whole family is owed the messages of a topic again, as if they had just been stored.
+    pub(super) fn note_replay(&mut self, topic: usize) {
+        for message in self.messages.values_mut().filter(|message| message.topic == topic) {
+            self.situations
+                .extend((message.first_owner != BASE && message.consumed_ms.is_some()).then_some(REPLAYED));
+            *message = Message {
+                topic,
+                first_owner: message.first_owner,
+                was_fenced: message.was_fenced,
+                owner: message.first_owner,
+                is_fenced: message.was_fenced,
+                relatives: std::mem::take(&mut message.relatives),
+                was_unwanted: message.was_unwanted,
+                may_repeat: true,
+                ..Message::default()
+            };
+        }
+        self.pin_contested();
+        self.note_unwanted();
+        self.note_hand_back();
+    }
+
+    pub(super) fn note_skipped(&mut self, topic: usize) {
+        for message in self.messages.values_mut().filter(|message| message.topic == topic) {
+            self.situations.extend((message.owner != BASE && message.is_owed()).then_some(SKIPPED));
+            message.is_optional = true;
+            message.is_skipped = true;
+        }
+    }
+
     /// The broker tells only the number of deferred messages, so any unconsumed message can be among them.
     pub(super) fn note_discarded(&mut self, group: usize, count: usize) {
         self.discarded += count;
@@ -246,10 +296,13 @@ impl Model {
                     .groups
                     .iter()
                     .filter(|(index, group)| **index != owner && !group.has_ended && counts(group));
+                let is_fenced = matches!(self.groups[&owner].rule, Some(LaneRule::Even | LaneRule::Odd));
                 let message = Message {
                     topic,
+                    first_owner: owner,
+                    was_fenced: is_fenced,
                     owner,
-                    is_fenced: matches!(self.groups[&owner].rule, Some(LaneRule::Even | LaneRule::Odd)),
+                    is_fenced,
                     relatives: relatives.map(|(index, _)| *index).collect(),
                     is_optional: is_unread,
                     may_repeat: is_unread,
@@ -335,6 +388,8 @@ impl Model {
             && (batch.group == BASE || group.has_had_percentage);
         if group.has_ended {
             return broken(Rule::Owner, "after its end");
+        } else if message.is_skipped {
+            return broken(Rule::NotOwed, "after a reset has skipped it");
         } else if batch.group != message.owner && !is_handed_back && !is_passed_on {
             return broken(Rule::Owner, "of another consumer group");
         } else if is_handed_back && message.consumed_ms.is_some() && !message.may_repeat {
@@ -363,15 +418,15 @@ impl Model {
         Ok(())
     }
 
-    /// Returns the number of messages that have to count as the lag of a consumer group.
+    /// Returns the number of messages that have to count as the lag of a consumer group. That of the base group is its family's.
     pub(super) fn lag_min(&self, group: usize) -> usize {
+        let counts = |message: &Message| match group {
+            // A lane keeps the retries that it has got in the owner's place, even after it has left the family.
+            BASE => !message.may_have_moved() || self.groups.values().all(|other| !other.has_ended),
+            _ => message.owner == group && !message.may_have_moved(),
+        };
         let is_waiting = |message: &&Message| {
-            let is_alone = self.groups.len() == 1;
-            message.owner == group
-                && message.is_owed()
-                && !message.was_delivered
-                && !message.may_be_discarded
-                && (is_alone || !message.may_have_moved())
+            message.is_owed() && !message.was_delivered && !message.may_be_discarded && counts(message)
         };
         self.messages.values().filter(is_waiting).count()
     }

@@ -105,12 +105,13 @@ impl Dice {
 
     fn episode(&mut self) {
         let group = self.group();
-        match self.below(12) {
+        match self.below(14) {
             0..=2 => self.deploy(group),
             3..=5 => self.change_lanes(),
             6 | 7 => self.end_lane(),
             8 | 9 => self.slow_down(group),
             10 => self.drop_topic(),
+            11 | 12 => self.reset(group),
             _ => self.traffic(self.client(group)),
         }
     }
@@ -172,6 +173,19 @@ impl Dice {
         self.consume(self.client(BASE), 0);
         self.steps.push(Step::Wait { seconds: self.pick(&[1, 8]) });
         self.push(DeployStep::SetRule { lane, rule: LaneRule::Percent(100) });
+        if self.below(2) == 0 {
+            self.push(DeployStep::DeleteLane { lane });
+        }
+    }
+
+    /// Resets the base group while a member of its family has consumed a part of its messages.
+    fn reset(&mut self, group: usize) {
+        self.send(0);
+        self.consume(self.client(group), 0);
+        let step = if self.below(2) == 0 { DeployStep::Replay } else { DeployStep::SkipBacklog };
+        self.push(step);
+        self.maybe_outage(5);
+        self.consume(self.client(group), 0);
     }
 
     fn slow_down(&mut self, group: usize) {
