@@ -14,8 +14,6 @@ from deployed.judges.violation import Signature, Violation
 
 # Consumers can need this long to catch up after a fault.
 CATCH_UP_MS = 60_000
-# The broker keeps the filter of a consumer that has left for up to this long.
-OLD_FILTER_MS = 40_000
 
 
 @dataclass(frozen=True)
@@ -115,29 +113,7 @@ def old_message_counts_as_blocking(violation: Violation, _: Ledger) -> bool:
 
 
 def remedy_offers_skip(violation: Violation, _: Ledger) -> bool:
-    offers = r"If you find no fault, add consumers or threads, or skip|To skip the lane's messages instead"
-    return violation.rule is Rule.ADVICE and bool(re.search(offers, violation.text))
-
-
-def warns_of_deferred(violation: Violation) -> bool:
-    return violation.rule is Rule.ADVICE and "that its running consumers have not got" in violation.text
-
-
-def finished_deployment_gets_discard(violation: Violation, ledger: Ledger) -> bool:
-    view = violation.view
-    if not view or not warns_of_deferred(violation):
-        return False
-    instances = [one for one in ledger.history.instances if one.base == violation.base]
-    recent = [one.filters for one in instances if one.covers(view.at_ms, OLD_FILTER_MS)]
-    return any(filters != recent[0] for filters in recent)
-
-
-def full_disk_gets_discard(violation: Violation, ledger: Ledger) -> bool:
-    view = violation.view
-    if not view or not warns_of_deferred(violation):
-        return False
-    full_disks = [fault for fault in ledger.history.faults if fault.kind is FaultKind.FULL_DISK]
-    return any(fault.covers(view.at_ms, CATCH_UP_MS) for fault in full_disks)
+    return violation.rule is Rule.ADVICE and "add consumers or threads, or skip" in violation.text
 
 
 def passed_message_counts_as_consumed(violation: Violation, ledger: Ledger) -> bool:
@@ -165,15 +141,13 @@ EXPECTED_FAULTS = (
         "An outage is blamed on a message, which the console advises to skip.", outage_is_blamed_on_message
     ),
     ExpectedFault(
-        "Right after a deployment, the console offers to discard messages that it is about to deliver.",
-        finished_deployment_gets_discard,
-    ),
-    ExpectedFault(
         "The finding with three possible causes advises a skip from a message's age alone.",
         old_message_counts_as_blocking,
     ),
-    ExpectedFault("On a full disk, the console offers to discard deferred retries.", full_disk_gets_discard),
-    ExpectedFault("Two remedies offer a skip without evidence against other causes.", remedy_offers_skip),
+    ExpectedFault(
+        "The remedy for a lag in most queues offers a skip without evidence against other causes.",
+        remedy_offers_skip,
+    ),
     ExpectedFault(
         "A timeline calls a skipped or filtered message consumed.", passed_message_counts_as_consumed
     ),

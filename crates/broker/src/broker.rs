@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `services` | the parts that fronts use directly |
 //! | `metadata`, `consuming`, `deploying`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
+//! | `families` | reports on a base group together with its lanes |
 //! | `tasks` | the background tasks |
 
 mod adoption;
 mod consuming;
 mod deploying;
+mod families;
 mod messages;
 mod metadata;
 mod reshaping;
@@ -16,6 +18,7 @@ mod services;
 mod tasks;
 
 pub use consuming::OffsetCopy;
+pub use families::LaneLag;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

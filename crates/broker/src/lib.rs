@@ -40,7 +40,7 @@ pub mod state;
 mod tests;
 
 pub use broker::{
-    Adoptee, BroadcastReader, Broker, BrokerSettings, BrokerTask, OffsetCopy, SENDS_IN_PROGRESS_TIME,
+    Adoptee, BroadcastReader, Broker, BrokerSettings, BrokerTask, LaneLag, OffsetCopy, SENDS_IN_PROGRESS_TIME,
 };
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;

@@ -15,7 +15,7 @@ use crate::consume::owed::{Fate, fate_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
-use crate::state::{Family, Subscriber, SubscriptionGroup};
+use crate::state::{Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
 #[derive(Clone, Copy, Debug)]
@@ -128,7 +128,7 @@ impl<C: Connection> Broker<C> {
     /// Checks that offsets can be copied between two consumer groups. The destination may be missing.
     ///
     /// # Errors
-    /// Only one of them consumes the lite topics of a parent, the destination is a lane or broadcasts, or either of them has lanes.
+    /// Only one of them consumes the lite topics of a parent, or the destination is a lane or broadcasts.
     pub fn check_offset_copy<'a>(
         &self,
         source: &'a str,
@@ -138,17 +138,11 @@ impl<C: Connection> Broker<C> {
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
         let is_lane =
             |name| self.replica.state().groups.get(name).is_some_and(|group| group.lane().is_some());
-        let family = self.replica.state().lanes.family_of(source).filter(|family| family.base == source);
         let reason = match (parent_of(source), parent_of(destination)) {
             _ if is_lane(destination) => format!(
                 "cannot copy offsets to {destination}, because {destination} is a lane. A lane starts at \
                  the right offsets by itself"
             ),
-            _ if self.replica.state().lanes.family_of(destination).is_some() => format!(
-                "cannot copy the offsets, because {destination} has lanes, which would keep their own \
-                 offsets: copy to a consumer group without lanes"
-            ),
-            _ if let Some(family) = family => lanes_in_the_way(&family, destination),
             (Some(parent), other) if other.as_ref() != Some(&parent) => format!(
                 "cannot copy the offsets, because {source} consumes the lite topics of {parent}: first \
                  create or change {destination} with the attribute lite.bind.topic={parent}"
@@ -214,23 +208,5 @@ impl<C: Connection> Broker<C> {
     /// A message cannot be read.
     pub fn count_sent_back(&self, pair: Pair<'_>) -> Result<u64, Error> {
         self.retries.count_sent_back(pair)
-    }
-}
-
-/// Says why the offsets of a base group cannot be copied now, and what has to happen first.
-fn lanes_in_the_way(family: &Family, destination: &str) -> String {
-    let base = &family.base;
-    match family.lanes().find(|lane| family.end_of(lane).is_none()) {
-        Some(lane) => format!(
-            "cannot copy the offsets: {base} has the lane {lane}, and {destination} would skip the lane's \
-             unconsumed messages. First end that lane for good with `raftmq group change {lane} \
-             --end-lane`, and let {base} take over its messages"
-        ),
-        None => format!(
-            "cannot copy the offsets, because {base} still shares messages with its ended lane {lane}: \
-             try again when that lane has no lag, and {base} has consumed the messages from before the \
-             lane's end",
-            lane = family.lanes().next().unwrap_or_default()
-        ),
     }
 }

@@ -1,11 +1,8 @@
 //! The operations and reports for the deployment of consumers that concern several parts of the broker.
 
-use std::ops::Range;
-
 use raftmq_message::RecordView;
 use raftmq_message::topic::retry_topic;
 use raftmq_raft::Purpose;
-use raftmq_store::StoreError;
 
 use super::Broker;
 use crate::clients::{Connection, ConsumeType, SubscriptionLookup};
@@ -14,12 +11,9 @@ use crate::consume::readers::Protocol;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::SendBack;
-use crate::queue::reader::{QueueReader, record_at};
+use crate::queue::reader::record_at;
 use crate::replica::Replica;
 use crate::state::{DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, PopQueue, SubscriptionGroup, Topic};
-
-/// A count reads this many messages of a queue to tell whose they are. All further ones count for the lane.
-const LANE_MESSAGES_READ_MAX: usize = 20_000;
 
 impl<C: Connection> Broker<C> {
     /// Returns the part that keeps consumer groups within their rate limits.
@@ -100,33 +94,6 @@ impl<C: Connection> Broker<C> {
         (is_behind || is_ahead)
             && self.offsets.get(group, topic, queue_id) == Some(floor)
             && self.clients.client_id(group, connection).is_some()
-    }
-
-    /// Counts the messages at these offsets that belong to a lane. May block on the disk.
-    ///
-    /// # Errors
-    /// A message cannot be read.
-    pub fn count_of_lane(
-        &self,
-        lane: &str,
-        topic: &str,
-        queue_id: u32,
-        mut offsets: Range<u64>,
-    ) -> Result<u64, StoreError> {
-        let Some(family) = self.replica.state().lanes.family_of(lane) else { return Ok(0) };
-        let reader = QueueReader::new(&self.replica, topic, queue_id);
-        offsets.end =
-            offsets.end.min(family.end_of(lane).map_or(Ok(u64::MAX), |end| reader.offset_from(end))?);
-        let is_own = |record: RecordView<'_>| family.owner_of(&record, &mut 0) == lane;
-        let mut count = 0;
-        for offset in offsets.by_ref().take(LANE_MESSAGES_READ_MAX) {
-            count += u64::from(
-                reader
-                    .unexpired_message(offset)?
-                    .is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_own)),
-            );
-        }
-        Ok(count + offsets.end.saturating_sub(offsets.start))
     }
 
     /// Deletes the offsets that a consumer group has in one topic, with its retries and deferred messages of that topic.

@@ -9,7 +9,7 @@ use crate::clients::Connection;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfig;
-use crate::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
+use crate::metadata::{GroupChange, GroupDeletion, RequestModeChange, TopicDeletion};
 use crate::state::{Handover, HandoverCommand, Journal, JournalCommand, LayoutCommand, LayoutTable};
 
 impl<C: Connection> Broker<C> {
@@ -37,11 +37,18 @@ impl<C: Connection> Broker<C> {
         self.deletions.empty_topic(name).await
     }
 
-    /// Deletes a consumer group. Succeeds if there is none of this name.
+    /// Deletes a consumer group. Succeeds if there is none of this name. A base group that loses its offsets ends its lanes,
+    /// whose names stay reserved, so that their consumers do not create ordinary consumer groups.
     ///
     /// # Errors
     /// This member does not lead, or the log takes no change.
     pub async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        let family = self.replica.state().lanes.family_of(deletion.name);
+        if let Some(family) = family.filter(|family| family.base == deletion.name && deletion.with_offsets) {
+            for lane in family.running_lanes().collect::<Vec<_>>() {
+                Box::pin(self.consumer_groups.change_group(&GroupChange::lane_end(lane))).await?;
+            }
+        }
         self.deletions.delete_group(deletion).await
     }
 

@@ -108,7 +108,8 @@ impl OffsetResetter {
     }
 
     /// Resets a group's offset in the queue `queue_id` of a topic, or in all its queues if that is `None`. Unless `is_force` is
-    /// set, a committed offset is only ever moved backwards. A base group takes its lanes along. Returns each queue id with the group's resulting offset.
+    /// set, a committed offset is only ever moved backwards. A base group takes its lanes along. Returns each queue id with the
+    /// group's resulting offset.
     pub async fn reset_group_offsets(
         &self,
         group: &str,
@@ -370,7 +371,8 @@ impl OffsetResetter {
     }
 
     /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. The destination also gets the
-    /// deferred messages and the retries, because the offsets are beyond these unconsumed messages.
+    /// deferred messages and the retries, because the offsets are beyond these unconsumed messages. A base group stands for its
+    /// family on both sides, so the copy has the lowest offset of its members.
     pub(crate) async fn copy_offsets(
         &self,
         source: &str,
@@ -384,23 +386,42 @@ impl OffsetResetter {
         let is_copied = |topic: &str| !is_retry_queue(topic) && is_selected(topic);
         // The offsets are read first, so a message that becomes a retry meanwhile is copied in at least one of its places.
         let lock = leadership.lock_copies().await;
-        let commits = state.offsets.of_group(source).into_iter().filter(|commit| is_copied(&commit.topic));
-        let resets: Vec<_> =
-            commits.map(|commit| OffsetCommit { group: destination.to_owned(), ..commit }).collect();
+        let mut commits = state.offsets.of_group(source);
+        commits.retain(|commit| is_copied(&commit.topic));
+        let family = state.lanes.family_of(source).filter(|family| family.base == source);
+        let mut resets = Vec::new();
+        for OffsetCommit { topic, queue_id, mut offset, .. } in commits {
+            for lane in family.iter().flat_map(|family| family.lanes()) {
+                let own = state.offsets.get(lane, &topic, queue_id);
+                offset = offset
+                    .min(own.or_else(|| self.queues.lane_start(lane, &topic, queue_id)).unwrap_or(offset));
+            }
+            resets.push(OffsetCommit { group: destination.to_owned(), topic, queue_id, offset });
+        }
         self.replica.wait_until_visible().await;
-        let mut deferred = state.deferred.of_group(source);
+        let mut holders: BTreeSet<_> = self.owing_lanes(source).into_iter().collect();
+        holders.extend(family.iter().flat_map(|family| family.lanes()).map(str::to_owned));
+        holders.insert(source.to_owned());
+        let mut deferred: Vec<_> = holders.iter().flat_map(|group| state.deferred.of_group(group)).collect();
         deferred.retain(|(queue, _)| is_copied(&queue.topic));
-        let mut holders = self.owing_lanes(source);
-        holders.push(source.to_owned());
         holders.retain(|_| source != destination);
         let retries: Vec<_> =
             holders.iter().flat_map(|group| self.retries.owed_retries(&lock, group)).collect();
         drop(lock);
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
+        let lanes = state.lanes.family_of(destination).filter(|_| source != destination);
+        for lane in lanes.iter().flat_map(|family| family.lanes()).collect::<Vec<_>>() {
+            let own =
+                resets.iter().map(|reset| OffsetCommit { group: lane.to_owned(), ..reset.clone() }).collect();
+            self.reset_offsets(&leadership, lane, own).await?;
+        }
         self.reset_offsets(&leadership, destination, resets).await?;
         for (queue, deferred) in deferred {
-            let offsets: Vec<_> = deferred.within(0..u64::MAX).collect();
+            // The destination reads the later ones in their queue.
+            let end =
+                state.offsets.get(destination, &queue.topic, queue.queue_id).filter(|_| family.is_some());
+            let offsets: Vec<_> = deferred.within(0..end.unwrap_or(u64::MAX)).collect();
             for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX) {
                 let queue = PopQueue::new(destination, &queue.topic, queue.queue_id);
                 let command = DeferredCommand::Add { queue, offsets: offsets.to_vec() };

@@ -197,19 +197,39 @@ impl Deletions {
         Ok(())
     }
 
-    /// Removes a consumer group, and its offsets, leases and retries if `with_offsets` is set.
+    /// Removes a consumer group, and if `with_offsets` is set, the offsets, leases and retries that it and its lanes have.
     async fn remove_group(&self, lock: &CopyLock<'_>, group: &str, with_offsets: bool) -> Result<(), Error> {
         if !with_offsets {
             self.retries.keep_apart(lock, group).await?;
             return self.store_group_removal(lock, group, None).await;
         }
+        let mut lanes = self.replica.state().groups.all();
+        lanes.retain(|other| other.lane().is_some_and(|lane| lane.base == group));
+        for lane in lanes.iter().filter(|lane| !topics_of(&self.replica, &lane.name).is_empty()) {
+            self.offsets.discard_group(&lane.name);
+            let kept = self.discard_all_retries(lock, &lane.name).await?;
+            let change = Change::new::<Offsets>(&OffsetCommand::ForgetGroup(lane.name.clone()))?
+                .with_command::<Offsets>(&OffsetCommand::Commit(kept))?;
+            lock.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
+            self.retries.forget_void_leases(lock, &lane.name).await?;
+        }
+        let kept = self.discard_all_retries(lock, group).await?;
+        self.store_group_removal(lock, group, Some(kept)).await?;
+        self.retries.forget_void_leases(lock, group).await
+    }
+
+    /// Returns the offsets that the consumer group has to [keep](Self::discard_retries).
+    async fn discard_all_retries(
+        &self,
+        lock: &CopyLock<'_>,
+        group: &str,
+    ) -> Result<Vec<OffsetCommit>, Error> {
         self.retries.cancel_waiting(lock, group, None).await?;
         let mut kept = Vec::new();
         for name in topics_of(&self.replica, group).iter().filter(|name| is_retry_queue_of(group, name)) {
             kept.extend(self.discard_retries(lock, group, name).await?);
         }
-        self.store_group_removal(lock, group, Some(kept)).await?;
-        self.retries.forget_void_leases(lock, group).await
+        Ok(kept)
     }
 
     /// Removes a retry queue. If it has other owners, the group only moves to its end. It has to keep the

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use raftmq_message::topic::{dlq_topic, is_system_group, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
+use super::GroupChange;
 use crate::clients::SubscriptionLookup;
 use crate::consume::filter::Filter;
 use crate::consume::locks::QueueLockManager;
@@ -28,6 +29,14 @@ const LANE_RULES_MAX: usize = 8 * LANE_RULES_KEPT;
 
 fn refusal<T>(reason: String) -> Result<T, Error> {
     Err(Error::ChangeRejected(reason))
+}
+
+impl GroupChange {
+    pub(crate) fn lane_end(lane: &str) -> Self {
+        let mut change = Self::new(lane);
+        change.attributes.set(LANE_ENDED, "true");
+        change
+    }
 }
 
 /// Checks changes of consumer groups against the rules of lanes.

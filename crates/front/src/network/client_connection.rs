@@ -113,6 +113,10 @@ impl ClientConnection {
 }
 
 impl Connection for ClientConnection {
+    fn gets_retries_unasked(&self) -> bool {
+        self.is_grpc()
+    }
+
     fn id(&self) -> u64 {
         match self {
             Self::Local(channel) => channel.id,

@@ -221,10 +221,16 @@ pub struct GroupSummary {
     pub name: String,
     pub brokers: Vec<String>,
     pub consumers: u64,
-    /// The number of unconsumed messages.
+    /// The number of unconsumed messages. For a base group, it includes those of its lanes.
     pub lag: u64,
     /// The age of the oldest unconsumed message.
     pub lag_ms: u64,
+    /// The part of the lag that only the lanes have, and that the consumer group's own queues therefore do not show.
+    #[serde(default)]
+    pub lane_lag: u64,
+    /// True if a lane has the oldest unconsumed message.
+    #[serde(default)]
+    pub is_oldest_in_lane: bool,
     /// The messages in the dead-letter topic, including those that were resent.
     pub dead_letters: u64,
     /// The dead letters that were resent; null until the broker group has counted them.
@@ -242,6 +248,9 @@ pub struct GroupSummary {
     /// The part of the lag that waits for a consumer whose subscription matches it.
     #[serde(default)]
     pub deferred: u64,
+    /// True if a subscription matches the oldest deferred messages, so that they will be delivered.
+    #[serde(default)]
+    pub is_deferred_matched: bool,
     #[serde(default)]
     pub is_paused: bool,
     /// The number of messages a second that the consumers get at most.

@@ -69,7 +69,8 @@ fn yes_no(is_true: bool) -> Cell {
 /// Returns the name of a message's state in a consumer group, unless a lane or a deferral says more.
 fn delivery_state(name: String, owner: Option<&String>, is_deferred: bool) -> String {
     match owner {
-        Some(owner) => tr!("cell-belongs-to", owner),
+        Some(owner) if name == "filtered" => tr!("cell-belongs-to", owner),
+        Some(lane) => tr!("cell-state-in-lane", state = delivery_state(name, None, is_deferred), lane),
         None if is_deferred => tr!("cell-deferred"),
         None => term(&name),
     }
@@ -252,7 +253,7 @@ rows! {
         "Consumers": Count(group.summary.consumers),
         "Lag": Count(group.summary.lag),
         "Lag in time": Duration(group.summary.lag_ms),
-        "Lagging topics": joined(group.lag_by_topic().into_iter().take(LAGGING_TOPICS_MAX).map(|(topic, lag)| format!("{topic} ({})", format_number(lag)))),
+        "Lagging topics": joined(group.lag_by_topic().into_iter().take(LAGGING_TOPICS_MAX).map(|(topic, lag)| format!("{topic} ({})", format_number(lag))).chain(group.lag_of_lanes())),
         "Incoming/s (1 min)": Rate(group.stored_per_second),
         "Consumed/s (1 min)": group.consumed_per_second.map_or(unknown(), Rate),
         "Time to catch up": match (group.catch_up_ms, group.summary.lag) {
@@ -437,6 +438,11 @@ impl MemberState {
 }
 
 impl Group {
+    fn lag_of_lanes(&self) -> Option<String> {
+        let lag = self.summary.lane_lag;
+        (lag > 0).then(|| format!("{} ({})", tr!("ui-lanes-word"), format_number(lag)))
+    }
+
     /// Returns the topics with unconsumed messages and their numbers, the largest first.
     pub fn lag_by_topic(&self) -> Vec<(&str, u64)> {
         let mut lags = BTreeMap::new();
@@ -446,7 +452,7 @@ impl Group {
             .for_each(|queue| *lags.entry(queue.topic.as_str()).or_default() += queue.lag);
         // Only some children are listed, so their lag is the rest.
         if let Some(child) = self.queues.iter().find(|queue| queue.lag > 0 && queue.lite_topic.is_some()) {
-            let rest = self.summary.lag.saturating_sub(lags.values().sum());
+            let rest = self.summary.lag.saturating_sub(self.summary.lane_lag + lags.values().sum::<u64>());
             let topic = child.topic.as_str();
             lags.insert(if is_light_queue(topic) { LIGHT_QUEUE_PREFIX } else { topic }, rest);
         }

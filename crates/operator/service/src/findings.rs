@@ -255,7 +255,7 @@ pub(crate) fn most_urgent(mut groups: Vec<GroupSummary>) -> Vec<GroupSummary> {
 
 /// Returns true if a consumer group lags, and only its details tell why.
 pub(crate) fn needs_diagnosis(group: &GroupSummary) -> bool {
-    group.lag_ms >= LAG_MS_MIN && is_consuming(group)
+    group.lag_ms >= LAG_MS_MIN && !group.is_oldest_in_lane && is_consuming(group)
 }
 
 /// Returns the findings of the overview about a consumer group. `details` are `None` if they are not needed, or were late.
@@ -353,7 +353,7 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             Finding::new(Warning, with_backlog(tr!("finding-is-paused-and-gets-no")), remedy)
                 .with_next_step(NextStep::ResumeGroup),
         );
-    } else if group.consumers == 0 && group.lag > 0 {
+    } else if group.consumers == 0 && group.lag > group.lane_lag {
         let remedy = match group.lane {
             Some(_) => tr!("finding-start-its-consumers-or-end"),
             None => tr!("finding-start-its-consumers-if-consumer"),
@@ -391,7 +391,8 @@ fn of_subscriptions(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             tr!("finding-its-consumers-have-different-subscriptions"),
             tr!("finding-finish-deployment-orderly-consumer-or"),
         ));
-    } else if group.deferred > 0 && group.consumers > 0 && !is_ended_lane(group) {
+    } else if group.deferred > 0 && !group.is_deferred_matched && group.consumers > 0 && !is_ended_lane(group)
+    {
         found.push(Finding::new(
             Warning,
             tr!(

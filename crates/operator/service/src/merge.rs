@@ -166,7 +166,11 @@ impl Merge for GroupSummary {
         // A consumer connects to every broker.
         self.consumers = self.consumers.max(other.consumers);
         self.lag += other.lag;
-        self.lag_ms = self.lag_ms.max(other.lag_ms);
+        self.lane_lag += other.lane_lag;
+        if other.lag_ms > self.lag_ms {
+            self.lag_ms = other.lag_ms;
+            self.is_oldest_in_lane = other.is_oldest_in_lane;
+        }
         self.dead_letters += other.dead_letters;
         self.resent_dead_letters =
             self.resent_dead_letters.zip(other.resent_dead_letters).map(|(count, other)| count + other);
@@ -176,6 +180,7 @@ impl Merge for GroupSummary {
         self.has_conflicts |= other.has_conflicts;
         self.conflicts_since_ms = self.conflicts_since_ms.into_iter().chain(other.conflicts_since_ms).min();
         self.deferred += other.deferred;
+        self.is_deferred_matched &= other.is_deferred_matched;
         self.is_paused |= other.is_paused;
         self.rate_limit = self.rate_limit.or(other.rate_limit);
         self.lane = self.lane.take().into_iter().chain(other.lane).max_by_key(|lane| lane.has_ended);

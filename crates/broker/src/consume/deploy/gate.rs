@@ -167,6 +167,13 @@ impl Gate {
         self.rivals.get(self.replica.state(), &*self.subscriptions, &self.filters, group, topic)
     }
 
+    /// Returns the filters with which a consumer group reads a topic, or will when its consumers are back.
+    pub(crate) fn own_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
+        let rivals = self.rivals(group, topic);
+        let own = rivals.iter().filter(|rival| rival.relative.is_none() && rival.is_current());
+        own.map(|rival| rival.filter.clone()).collect()
+    }
+
     /// Returns true if another member of a family subscribes to a topic, and so may want this member's messages there.
     pub(crate) fn is_wanted_by_relatives(&self, family: &Family, member: &str, topic: &str) -> bool {
         let is_wanting =

@@ -48,13 +48,8 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
         return Some(fate);
     }
     let state = replica.state();
-    let search = CopySearch { replica, index, group, message };
-    let mut copies = Vec::new();
-    for topic in topics_of_copies(state, group, message) {
-        copies.extend(search.newest_in(&topic)?);
-    }
-    let Some(newest) = copies.iter().max_by_key(|copy| copy.physical_offset()) else { return Some(fate) };
-    let copy = RecordView::parse(newest).ok()?;
+    let Some(newest) = (CopySearch { replica, index, group, message }).newest()? else { return Some(fate) };
+    let copy = RecordView::parse(&newest).ok()?;
     Some(match copy.topic() {
         SCHEDULE_TOPIC if still_waits(state, &copy) => Fate::Retrying,
         SCHEDULE_TOPIC => Fate::Passed,
@@ -64,6 +59,16 @@ pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &Rec
             other => other,
         },
     })
+}
+
+/// Returns the physical offset of a consumer group's newest copy of a message, if one is known. May block on the disk.
+pub(crate) fn newest_copy_at(
+    replica: &Replica,
+    index: &IndexFiles,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Option<u64> {
+    Some(CopySearch { replica, index, group, message }.newest()??.physical_offset())
 }
 
 /// Returns the topics in which a consumer group can have copies of a message.
@@ -187,7 +192,15 @@ struct CopySearch<'a> {
 }
 
 impl CopySearch<'_> {
-    /// Returns the newest copy in a topic if there is one; `None` if that is unknown.
+    /// Returns the newest copy if there is one; `None` if that is unknown.
+    fn newest(&self) -> Option<Option<LogSlice>> {
+        let mut copies = Vec::new();
+        for topic in topics_of_copies(self.replica.state(), self.group, self.message) {
+            copies.extend(self.newest_in(&topic)?);
+        }
+        Some(copies.into_iter().max_by_key(LogSlice::physical_offset))
+    }
+
     fn newest_in(&self, topic: &str) -> Option<Option<LogSlice>> {
         let positions = self.candidates(topic)?;
         let mut records = positions.iter().filter_map(|at| self.replica.store().record_at(*at));

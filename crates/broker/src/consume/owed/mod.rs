@@ -27,6 +27,7 @@ mod routing;
 pub use backlog::Backlog;
 pub(crate) use backlog::{for_each_topic, topics_of};
 pub use children::{ChildBacklog, LiteLag, child_backlogs, is_bound, is_owed};
+pub(crate) use fate::newest_copy_at;
 pub use fate::{Fate, fate_of, is_copy_for, lease_of, lite_place, topic_of_child_copies, topics_of_copies};
 pub(crate) use light::{for_each_light_backlog, light_lags};
 pub use light::{light_backlog, light_backlogs, light_readers};

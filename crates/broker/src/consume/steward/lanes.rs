@@ -1,7 +1,7 @@
 //! The steward's work for lanes: it gives them their offsets, ends those that are idle, serves the topics that only
 //! some members of a family read, and forgets their old rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::leader::{Entry, Leadership};
 use crate::metadata::GroupChange;
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
-use crate::state::delivery_attributes::{LANE_ENDED, Lane};
+use crate::state::delivery_attributes::Lane;
 use crate::state::{
     ContestedFilter, Departure, Deployments, Family, LaneCommand, Lanes, NamedCommand, SubscriptionGroup,
     Topic,
@@ -29,11 +29,16 @@ use crate::state::{
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
 const LAST_COMMIT_WAIT: Duration = Duration::from_secs(6);
+/// A lane that has left its family can only get a late retry, so a round looks at just this many such lanes.
+const SPENT_LANES_PER_ROUND: usize = 16;
 
 /// The steward's memory of lanes during one term.
 pub(super) struct LaneKeeper {
-    /// The version of the table of consumer groups, and the lanes that the table had then.
-    lanes: (Option<u64>, Vec<Arc<SubscriptionGroup>>),
+    /// The versions of the tables of consumer groups and of lanes from which the two lists were made.
+    versions: Option<[u64; 2]>,
+    in_families: Vec<Arc<SubscriptionGroup>>,
+    /// The other lanes, in the order of their next turns.
+    spent: VecDeque<Arc<SubscriptionGroup>>,
     /// For each lane, the time until which it has had consumers, or the time at which it was found to have ended.
     used_at: BTreeMap<(String, bool), Instant>,
     /// The lanes from earlier terms.
@@ -44,19 +49,36 @@ impl LaneKeeper {
     pub(super) fn new(replica: &Replica) -> Self {
         let families = replica.state().lanes.all();
         let inherited = Inherited::new(families.iter().flat_map(|family| family.lanes()).map(str::to_owned));
-        Self { lanes: (None, Vec::new()), used_at: BTreeMap::new(), inherited }
+        Self {
+            versions: None,
+            in_families: Vec::new(),
+            spent: VecDeque::new(),
+            used_at: BTreeMap::new(),
+            inherited,
+        }
     }
 
-    /// Returns all consumer groups that are lanes.
+    /// Returns the lanes whose turn it is.
     pub(super) fn lanes(&mut self, replica: &Replica) -> Vec<Arc<SubscriptionGroup>> {
-        let groups = &replica.state().groups;
-        let version = Some(groups.version());
-        if self.lanes.0 != version {
-            let lanes: Vec<_> = groups.all().into_iter().filter(|group| group.lane().is_some()).collect();
+        let state = replica.state();
+        let versions = Some([state.groups.version(), state.lanes.version()]);
+        if self.versions != versions {
+            self.versions = versions;
+            let lanes: Vec<_> =
+                state.groups.all().into_iter().filter(|group| group.lane().is_some()).collect();
             self.used_at.retain(|(name, _), _| lanes.binary_search_by(|lane| lane.name.cmp(name)).is_ok());
-            self.lanes = (version, lanes);
+            let next = self.spent.front().cloned();
+            let spent: Vec<_>;
+            (self.in_families, spent) =
+                lanes.into_iter().partition(|lane| state.lanes.family_of(&lane.name).is_some());
+            self.spent = spent.into();
+            self.spent
+                .rotate_left(next.map_or(0, |next| self.spent.partition_point(|lane| lane.name < next.name)));
         }
-        self.lanes.1.clone()
+        let count = self.spent.len().min(SPENT_LANES_PER_ROUND);
+        let due = self.in_families.iter().chain(self.spent.range(..count)).cloned().collect();
+        self.spent.rotate_left(count);
+        due
     }
 
     /// Does the next work for one lane. Returns true if more is left.
@@ -91,9 +113,7 @@ impl LaneKeeper {
             *used_at = Instant::now();
         } else if self.inherited.knows_consumers_of(name) && is_idle(lane, *used_at) {
             tracing::info!(lane = name, base = lane.base, "a lane ends, because it has had no consumers");
-            let mut change = GroupChange::new(name);
-            change.attributes.set(LANE_ENDED, "true");
-            parts.groups.change_group(&change).await?;
+            parts.groups.change_group(&GroupChange::lane_end(name)).await?;
         }
         Ok(false)
     }
@@ -153,8 +173,8 @@ pub(super) async fn serve_unread_topics<C: Connection>(
     Ok(has_more)
 }
 
-/// Lets a base group begin a topic that only a lane subscribes to. One of the lane's filters is first recorded as a departed one of the
-/// base group, because a topic with offsets but no filter stands for consumers that are away and may want everything.
+/// Lets a base group begin a topic that only a lane subscribes to. A topic with offsets but no filter stands for consumers that
+/// are away and may want everything, so one of the lane's filters is first recorded as a departed one of the base group.
 async fn begin_added_topic<C: Connection>(
     parts: &StewardParts<'_, C>,
     leadership: &Leadership,
@@ -163,13 +183,14 @@ async fn begin_added_topic<C: Connection>(
     topic: &Topic,
 ) -> Result<(), Error> {
     let state = parts.replica.state();
-    let mut known = Arc::unwrap_or_clone(state.deployments.get(base).unwrap_or_default());
+    let known = state.deployments.get(base).unwrap_or_default();
     let is_of_topic = |filter: &&ContestedFilter| filter.topic == topic.name;
     if !state.offsets.has_begun(base, &topic.name) && !known.filters.iter().any(|filter| is_of_topic(&filter))
     {
         let of_lane = state.deployments.get(lane).unwrap_or_default();
         let Some(filter) = of_lane.filters.iter().find(is_of_topic) else { return Ok(()) };
         let departure = Departure { physical_offset: 0, time_ms: parts.replica.group().clock().now_ms() };
+        let mut known = Arc::unwrap_or_clone(known);
         known.filters.push(ContestedFilter { departure: Some(departure), ..filter.clone() });
         let entry = Entry::command::<Deployments>(Purpose::Consumption, &NamedCommand::Put(known))?;
         leadership.write(entry).in_time().await?;
@@ -191,13 +212,14 @@ async fn begin_at_lane<C: Connection>(
     parts.begin_queues(leadership, member, topic, start).await
 }
 
-/// Lets the table forget the next ended lane or old rule of a family, once the whole family has passed its messages.
+/// Lets the table forget the next ended lane or old rule of a family, once the whole family has passed its messages. Returns true
+/// if it has forgotten something.
 pub(super) async fn forget_passed_rules<C: Connection>(
     parts: &StewardParts<'_, C>,
     leadership: &mut Leadership,
     family: &Family,
-) -> Result<(), Error> {
-    let Some(before) = family.next_to_forget() else { return Ok(()) };
+) -> Result<bool, Error> {
+    let Some(before) = family.next_to_forget() else { return Ok(false) };
     for member in family.members().collect::<Vec<_>>() {
         let is_running = family.end_of(member).is_none();
         for topic in if member == family.base {
@@ -210,7 +232,7 @@ pub(super) async fn forget_passed_rules<C: Connection>(
                 && leaves_unread(parts, member, &topic.name)
                 && !parts.gate.is_wanted_by_relatives(family, member, &topic.name);
             if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
-                return Ok(());
+                return Ok(false);
             }
         }
     }
@@ -222,9 +244,9 @@ pub(super) async fn forget_passed_rules<C: Connection>(
         if dead_letters.iter().any(|queue| !parts.retries.unread(queue).is_empty())
             || !Box::pin(take_deferred(parts, leadership, lane, &family.base)).await?
         {
-            return Ok(());
+            return Ok(false);
         }
     }
     let command = LaneCommand::Forget { base: family.base.clone(), before };
-    leadership.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(drop)
+    leadership.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)
 }

@@ -179,13 +179,6 @@ async fn remove_expired(replica: &Replica, leadership: &Leadership, group: &str)
     Ok(())
 }
 
-/// Returns the filters with which a consumer group reads a topic, or will when its consumers are back.
-fn own_filters<C: Connection>(parts: &StewardParts<'_, C>, group: &str, topic: &str) -> Vec<Filter> {
-    let rivals = parts.gate.rivals(group, topic);
-    let own = rivals.iter().filter(|rival| rival.relative.is_none() && rival.is_current());
-    own.map(|rival| rival.filter.clone()).collect()
-}
-
 impl Progress {
     async fn advance<C: Connection>(
         &mut self,
@@ -206,8 +199,10 @@ impl Progress {
             if takers.is_empty() || in_place_of.is_some() && is_retry_queue(&queue.topic) {
                 continue;
             }
-            let preferred =
-                in_place_of.as_ref().map(|_| own_filters(parts, holder, &queue.topic)).unwrap_or_default();
+            let preferred = in_place_of
+                .as_ref()
+                .map(|_| parts.gate.own_filters(holder, &queue.topic))
+                .unwrap_or_default();
             let rejected = self.rejected.entry((queue.topic.clone(), queue.queue_id)).or_default();
             if offsets.count_in(0..rejected.below) > rejected.count || rejected.preferred != preferred {
                 *rejected = Rejected { preferred: preferred.clone(), ..Rejected::default() };

@@ -60,8 +60,10 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
                         &family.base,
                         Box::pin(serve_unread_topics(parts, &mut leadership, &family)).await,
                     );
-                    let outcome = Box::pin(forget_passed_rules(parts, &mut leadership, &family)).await;
-                    finish(&family.base, outcome.map(|()| false));
+                    finish(
+                        &family.base,
+                        Box::pin(forget_passed_rules(parts, &mut leadership, &family)).await,
+                    );
                 }
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));
                 Box::pin(roster.enter_running(&leadership)).await.unwrap_or_else(|error| step.fail(error));

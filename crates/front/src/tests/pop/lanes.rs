@@ -48,7 +48,9 @@ async fn ended_lane_hands_its_backlog_and_its_retries_back_and_gets_nothing() {
     let receipt = raftmq_broker::state::Receipt { offset: 2, popped_ms };
     assert_eq!(f.broker.context.broker.pop_service().release_as_operator(queue, receipt).await, Ok(true));
     assert!(delete(&f, "L").await.unwrap_err().contains("end it first"));
-    assert!(delete(&f, "G").await.unwrap_err().contains("has the lane L"));
+    let keeping_offsets =
+        f.broker.context.broker.delete_group(GroupDeletion { name: "G", with_offsets: false });
+    assert!(keeping_offsets.await.unwrap_err().to_string().contains("has the lane L"));
 
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
     producer.store(&["after"]).await;
@@ -122,8 +124,6 @@ async fn base_group_keeps_what_only_an_ended_lane_subscribed_to_until_it_subscri
     producer.store(&["paid", "refund", "other"]).await;
     producer.call_ok(send("U", "added")).await;
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-    let refusal = f.broker.context.broker.check_offset_copy("G", "renamed").unwrap_err();
-    assert!(refusal.to_string().contains("ended lane L"), "{refusal}");
     assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["paid"]);
     stable.commit("T", 4).await;
     assert!(delete(&f, "L").await.unwrap_err().contains("still has consumers"));
@@ -320,5 +320,97 @@ async fn consumer_group_that_its_consumers_have_created_too_early_becomes_a_lane
     f.broker.context.broker.consumer_groups().change_group(&late).await.unwrap();
     producer.store(&["x", "y"]).await;
     assert_eq!(canary.pull("T", 0, 0).await, (vec!["x".into()], 3));
+    f.stop().await;
+}
+
+/// Returns the member of G's family that has the message at this offset of T.
+fn holder(f: &Fixture, offset: u64) -> String {
+    let unit = f.group.store().queue("T", 0).unwrap().get(offset).unwrap();
+    let record = f.group.store().record(unit.physical_offset, unit.size).unwrap().unwrap();
+    f.broker.context.broker.holder_of("G", &raftmq_message::RecordView::parse(&record).unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lag_of_a_family_counts_each_message_once() {
+    let (f, mut producer, [mut stable, mut canary]) = start_family("TAGS = 'x'", "*", "*").await;
+    let whole = || lag(&f, "G") + f.broker.context.broker.lag_of_lanes("G").messages;
+    producer.store(&["x", "y", "x", "y"]).await;
+    assert_eq!(whole(), 4);
+    stable.commit("T", 5).await;
+    assert_eq!(whole(), 2);
+    canary.commit("T", 2).await;
+    assert_eq!(whole(), 1);
+    assert_eq!(f.broker.context.broker.lag_of_lanes("L").messages, 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_is_held_by_its_owner_until_another_member_has_a_copy() {
+    let (f, mut producer, [mut stable, mut canary]) = start_family("100%", "paid || refund", "paid").await;
+    producer.store(&["paid", "refund"]).await;
+    assert_eq!([0, 1, 2].map(|offset| holder(&f, offset)), ["G", "L", "L"]);
+    assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 3));
+    assert!(!f.broker.context.broker.has_unmatched_deferred("L"), "the base group will get it");
+    canary.commit("T", 3).await;
+    assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["refund"]);
+    assert_eq!([1, 2].map(|offset| holder(&f, offset)), ["L", "G"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_that_an_expression_fences_off_is_unmatched() {
+    let (f, mut producer, [_stable, mut canary]) = start_family("TAGS = 'test'", "test", "paid").await;
+    producer.store(&["test"]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 2));
+    assert!(f.broker.context.broker.has_unmatched_deferred("L"));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_offsets_reads_and_moves_a_whole_family() {
+    let (f, mut producer, [mut stable, mut canary]) = start_family("100%", "*", "*").await;
+    let broker = &f.broker.context.broker;
+    let copy = |source, destination| {
+        broker.copy_offsets(broker.check_offset_copy(source, destination).unwrap(), |_| true)
+    };
+    let offsets = || ["G", "L", "renamed"].map(|group| f.state.offsets.get(group, "T", 0).unwrap());
+    producer.store(&["a", "b", "c"]).await;
+    stable.commit("T", 4).await;
+    canary.commit("T", 2).await;
+    change(&f, "renamed", &[]).await.unwrap();
+    copy("G", "renamed").await.unwrap();
+    assert_eq!(offsets(), [4, 2, 2]);
+    canary.commit("T", 4).await;
+    copy("renamed", "G").await.unwrap();
+    assert_eq!(offsets(), [2, 2, 2]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_of_a_base_group_leaves_only_the_names_of_its_lanes() {
+    let (f, mut producer, [stable, mut canary]) = start_family("100%", "*", "*").await;
+    producer.store(&["a"]).await;
+    drop(stable);
+    delete(&f, "G").await.unwrap();
+    assert!(f.state.groups.get("L").unwrap().is_ended_lane() && f.state.lanes.all().is_empty());
+    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 1));
+    assert_eq!((f.state.offsets.of_group("L"), lag(&f, "L")), (vec![], 0));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_of_many_spent_lanes_still_hands_a_late_retry_back() {
+    let (f, mut producer) = start_with(&["late"]).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    stable.commit("T", 1).await;
+    for lane in (10..50).map(|number| format!("L{number}")) {
+        change(&f, &lane, &[(LANE_BASE, "G"), (LANE_RULE, "1%")]).await.unwrap();
+        change(&f, &lane, &[(LANE_ENDED, "true")]).await.unwrap();
+    }
+    f.wait_until(|f| f.state.lanes.all().is_empty()).await;
+    let position = f.group.store().queue("T", 0).unwrap().get(0).unwrap().physical_offset.to_string();
+    let fields = [("group", "L49"), ("offset", &position), ("delayLevel", "1")];
+    producer.call_ok(Command::request(request::CONSUMER_SEND_MSG_BACK, fields.into_iter().collect())).await;
+    f.wait_until(|f| f.broker.context.broker.queues().offset_bounds("%RETRY%G", 0).1 == 1).await;
     f.stop().await;
 }

@@ -68,12 +68,17 @@ impl LocalMember {
         let broker = self.broker();
         let topics = broker.consume_progress().owed_topics(name);
         let backlogs: Vec<_> = topics.iter().flat_map(|topic| self.backlogs(name, topic)).collect();
+        let of_lanes = broker.lag_of_lanes(name);
+        let own_ms = self.age_ms(&backlogs).max(children.age_ms(self.now_ms()));
+        let lanes_ms = self.age_ms(&of_lanes.backlogs);
         GroupSummary {
             name: name.clone(),
             brokers: vec![self.name().to_owned()],
             consumers: broker.clients().consumer_clients(name).len() as u64,
-            lag: backlogs.iter().map(Backlog::lag).sum::<u64>() + children.messages,
-            lag_ms: self.age_ms(&backlogs).max(children.age_ms(self.now_ms())),
+            lag: backlogs.iter().map(Backlog::lag).sum::<u64>() + children.messages + of_lanes.messages,
+            lag_ms: own_ms.max(lanes_ms),
+            lane_lag: of_lanes.messages,
+            is_oldest_in_lane: lanes_ms > own_ms,
             dead_letters: self
                 .state()
                 .topics
@@ -90,6 +95,7 @@ impl LocalMember {
                 .get(name)
                 .and_then(|known| known.disagreeing_since_ms),
             deferred: backlogs.iter().map(Backlog::deferred).sum(),
+            is_deferred_matched: !broker.has_unmatched_deferred(name),
             is_paused: group.is_paused(),
             rate_limit: group.rate_limit(),
             lane: lane_of(group),

@@ -15,13 +15,6 @@ fn parsed(slice: &LogSlice) -> Result<RecordView<'_>, Problem> {
     RecordView::parse(slice).map_err(|error| ProblemKind::Failed.with(error))
 }
 
-/// Returns the sentences about the further consequences of a skip.
-fn notes_of(skip: &Skip) -> Vec<String> {
-    Vec::from_iter(
-        matches!(skip, Skip::Offset(_)).then(|| tr!("answer-consumers-continue-after-skipped-message")),
-    )
-}
-
 impl LocalMember {
     /// The topic cannot be a light queue, because the rights to a message are those to its own topic.
     fn message_for(&self, group: &str, topic: &str, queue: u32, offset: u64) -> Result<LogSlice, Problem> {
@@ -30,20 +23,31 @@ impl LocalMember {
         self.record(topic, queue, offset)
     }
 
-    fn plan_skip(&self, skip: &SkipMessage) -> Result<Skip, Problem> {
+    /// Returns the plan, and the sentences about its further consequences.
+    fn plan_skip(&self, skip: &SkipMessage) -> Result<(Skip, Vec<String>), Problem> {
         let slice = self.message_for(&skip.group, &skip.topic, skip.queue, skip.offset)?;
-        self.broker().intervention(&skip.group).plan_skip(&parsed(&slice)?).map_err(problem_of)
+        let message = parsed(&slice)?;
+        // A base group stands for its lanes too.
+        let is_lane = self.state().groups.get(&skip.group).is_some_and(|group| group.lane().is_some());
+        let holder = self.broker().holder_of(&skip.group, &message).filter(|_| !is_lane);
+        let holder = holder.unwrap_or_else(|| skip.group.clone());
+        let plan = self.broker().intervention(&holder).plan_skip(&message).map_err(problem_of)?;
+        let mut notes = Vec::new();
+        notes.extend((holder != skip.group).then(|| tr!("answer-lane-has-skipped-message", lane = holder)));
+        notes.extend(
+            matches!(plan, Skip::Offset(_)).then(|| tr!("answer-consumers-continue-after-skipped-message")),
+        );
+        Ok((plan, notes))
     }
 
     pub(super) fn preview_skip(&self, skip: &SkipMessage) -> Result<Vec<String>, Problem> {
-        self.plan_skip(skip).map(|plan| notes_of(&plan))
+        self.plan_skip(skip).map(|(_, notes)| notes)
     }
 
     pub(super) async fn skip_message(&self, skip: SkipMessage) -> Result<Vec<String>, Problem> {
         self.broker().replica().wait_until_visible().await;
         let named = skip.clone();
-        let plan = self.on_thread(move |member| member.plan_skip(&named)).await?;
-        let notes = notes_of(&plan);
+        let (plan, notes) = self.on_thread(move |member| member.plan_skip(&named)).await?;
         let SkipMessage { group, topic, queue, offset, .. } = skip;
         tracing::info!(group, topic, queue, offset, "an operator skips a message");
         if !self.broker().skip_message(plan).await.map_err(problem_of)? {

@@ -18,23 +18,24 @@ impl LocalMember {
         // The message of a light queue is shown as one of its own topic.
         let topic = view.as_ref().map_or(&*named.name, |message| message.topic());
         let consumption = |group: String| {
-            let parties = self.broker().clients().parties(&group);
+            let holder = view.as_ref().filter(|_| !is_retry_queue(topic));
+            let owner = holder.and_then(|message| self.broker().holder_of(&group, message));
+            let owner = owner.filter(|owner| *owner != group);
+            // A base group stands for its lanes too.
+            let is_lane = self.state().groups.get(&group).is_some_and(|known| known.lane().is_some());
+            let reader = owner.as_deref().filter(|_| !is_lane).unwrap_or(&group);
+            let parties = self.broker().clients().parties(reader);
             let mut filters = parties.iter().filter_map(|(party, _)| party.filter(topic)).peekable();
             let is_filtered =
                 filters.peek().is_some() && !filters.any(|filter| filter.matches(&record, &mut 0));
-            let fate = view.as_ref().and_then(|message| self.broker().fate_of(&group, message));
-            let family = self.state().lanes.family_of(&group).filter(|_| !is_retry_queue(topic));
-            let owner = family
-                .zip(view.as_ref())
-                .map(|(family, message)| family.owner_of(message, &mut 0).to_owned());
-            let owner =
-                owner.filter(|owner| *owner != group && matches!(fate, Some(Fate::Ready | Fate::Passed)));
+            let fate = view.as_ref().and_then(|message| self.broker().fate_of(reader, message));
+            let owner = owner.filter(|_| !is_lane || matches!(fate, Some(Fate::Ready | Fate::Passed)));
             let state = match fate {
                 Some(Fate::InFlight) => ConsumptionState::InFlight,
                 Some(Fate::Retrying) => ConsumptionState::Retrying,
                 Some(Fate::Dead) => ConsumptionState::Dead,
                 Some(Fate::Deferred) => ConsumptionState::Waiting,
-                _ if is_filtered || owner.is_some() => ConsumptionState::Filtered,
+                _ if is_filtered || is_lane && owner.is_some() => ConsumptionState::Filtered,
                 _ if self.is_broadcasting(&group) => ConsumptionState::Unknown,
                 Some(Fate::Passed) => ConsumptionState::Consumed,
                 Some(Fate::Ready) => ConsumptionState::Waiting,

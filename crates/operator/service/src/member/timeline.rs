@@ -252,6 +252,10 @@ impl LocalMember {
         });
         let newest = copies.last().unwrap_or(message);
         events.push(match consumption.state {
+            // The events of the lane tell the rest.
+            _ if consumption.owner.is_some() => {
+                Event { owner: consumption.owner.clone(), ..event(EventKind::Filtered, None) }
+            }
             ConsumptionState::Dead => return Some(events),
             ConsumptionState::InFlight => {
                 let lease = self.lease_event(group, message).or_else(|| self.lease_event(group, newest));
@@ -265,9 +269,7 @@ impl LocalMember {
                 Event { is_deferred: consumption.is_deferred, ..event(EventKind::Waiting, None) }
             }
             ConsumptionState::Consumed => event(EventKind::Consumed, None),
-            ConsumptionState::Filtered => {
-                Event { owner: consumption.owner.clone(), ..event(EventKind::Filtered, None) }
-            }
+            ConsumptionState::Filtered => event(EventKind::Filtered, None),
             ConsumptionState::Unknown => event(EventKind::Unknown, None),
         });
         Some(events)

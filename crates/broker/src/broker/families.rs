@@ -1,0 +1,161 @@
+//! The reports that treat a base group and its lanes as one consumer group.
+
+use std::ops::Range;
+
+use raftmq_message::RecordView;
+use raftmq_message::topic::retry_topic;
+use raftmq_store::StoreError;
+
+use super::Broker;
+use crate::clients::{Audience, Connection, SubscriptionLookup};
+use crate::consume::owed::{Backlog, Fate, newest_copy_at, origin_of};
+use crate::consume::retry_queues::{addressee, is_retry_queue};
+use crate::queue::reader::QueueReader;
+use crate::state::PopQueue;
+
+/// A preview reads this many messages of a queue to tell whose they are. All further ones count for the lane.
+const PREVIEW_READS_MAX: usize = 20_000;
+/// The same for the lag, which is asked for much more often.
+const LAG_READS_MAX: usize = 1000;
+
+/// The unconsumed messages of lanes that the backlog of their base group does not include.
+#[derive(Default)]
+pub struct LaneLag {
+    pub messages: u64,
+    /// The backlogs that have these messages.
+    pub backlogs: Vec<Backlog>,
+}
+
+impl<C: Connection> Broker<C> {
+    /// Counts the messages at these offsets that belong to a lane. May block on the disk.
+    ///
+    /// # Errors
+    /// A message cannot be read.
+    pub fn count_of_lane(
+        &self,
+        lane: &str,
+        topic: &str,
+        queue_id: u32,
+        offsets: Range<u64>,
+    ) -> Result<u64, StoreError> {
+        self.count_owned(&PopQueue::new(lane, topic, queue_id), offsets, PREVIEW_READS_MAX)
+    }
+
+    fn count_owned(
+        &self,
+        queue: &PopQueue,
+        mut offsets: Range<u64>,
+        reads_max: usize,
+    ) -> Result<u64, StoreError> {
+        let lane = &queue.group;
+        let Some(family) = self.replica.state().lanes.family_of(lane).filter(|_| !offsets.is_empty()) else {
+            return Ok(0);
+        };
+        let reader = QueueReader::new(&self.replica, &queue.topic, queue.queue_id);
+        offsets.start = offsets.start.max(reader.offset_from(family.start_of(lane).unwrap_or(0))?);
+        offsets.end =
+            offsets.end.min(family.end_of(lane).map_or(Ok(u64::MAX), |end| reader.offset_from(end))?);
+        let is_own = |record: RecordView<'_>| family.owner_of(&record, &mut 0) == lane;
+        let mut count = 0;
+        for offset in offsets.by_ref().take(reads_max) {
+            let slice = reader.unexpired_message(offset)?;
+            count += u64::from(slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_own)));
+        }
+        Ok(count + offsets.end.saturating_sub(offsets.start))
+    }
+
+    /// Returns what the lanes of a base group add to its lag. May block on the disk.
+    pub fn lag_of_lanes(&self, base: &str) -> LaneLag {
+        let mut lag = LaneLag::default();
+        let state = self.replica.state();
+        let Some(family) = state.lanes.family_of(base).filter(|family| family.base == base) else {
+            return lag;
+        };
+        let progress = self.consume_progress();
+        let of_base = progress.owed_topics(base);
+        for lane in family.lanes() {
+            let mut topics = progress.owed_topics(lane);
+            // A new lane has no offsets yet.
+            topics.extend(of_base.iter().filter(|topic| !is_retry_queue(&topic.name)).cloned());
+            topics.sort_by(|one, other| one.name.cmp(&other.name));
+            topics.dedup_by(|one, other| one.name == other.name);
+            for topic in topics {
+                let is_shared = of_base.iter().any(|own| own.name == topic.name);
+                for queue_id in 0..topic.read_queues {
+                    let backlog = progress.backlog(lane, &topic.name, queue_id);
+                    // The later messages are in the backlog of the base group, whoever owns them.
+                    let end = match is_shared {
+                        true => progress.backlog(base, &topic.name, queue_id).next,
+                        false => backlog.max_offset,
+                    };
+                    let messages = if is_retry_queue(&topic.name) {
+                        backlog.lag()
+                    } else {
+                        let queue = PopQueue::new(lane, &topic.name, queue_id);
+                        let unread = self.count_owned(&queue, backlog.next..end, LAG_READS_MAX);
+                        backlog.in_flight()
+                            + backlog.deferred()
+                            + unread.unwrap_or(end.saturating_sub(backlog.next))
+                    };
+                    lag.messages += messages;
+                    lag.backlogs.extend((messages > 0).then_some(backlog));
+                }
+            }
+        }
+        lag
+    }
+
+    /// Returns the member of a consumer group's family that has a message or has had it last, unless there is no family. May block
+    /// on the disk.
+    pub fn holder_of(&self, group: &str, message: &RecordView<'_>) -> Option<String> {
+        let family = self.replica.state().lanes.family_of(group)?;
+        if let Some(name) = addressee(message) {
+            return family.members().find(|member| *member == name).map(str::to_owned);
+        }
+        let owner = family.owner_of(message, &mut 0);
+        // The owner's fate tells of its copies too, but not of one that it has passed on.
+        let is_passed = self.fate_of(owner, message) == Some(Fate::Passed)
+            || self.replica.state().groups.get(owner).is_some_and(|lane| lane.is_ended_lane());
+        let copy_at =
+            |member| Some((newest_copy_at(&self.replica, &self.views.index, member, message)?, member));
+        let last = family.members().filter(|_| is_passed).filter_map(copy_at).max();
+        Some(last.map_or(owner, |(_, member)| member).to_owned())
+    }
+
+    /// Returns true if the oldest deferred message of a queue matches neither the consumer group nor a member of its family that
+    /// could get it instead. Any other deferred message is about to be delivered. May block on the disk.
+    pub fn has_unmatched_deferred(&self, group: &str) -> bool {
+        let state = self.replica.state();
+        let family = state.lanes.family_of(group);
+        state.deferred.of_group(group).iter().any(|(queue, offsets)| {
+            let reader = QueueReader::new(&self.replica, &queue.topic, queue.queue_id);
+            let Some(oldest) = offsets.within(reader.unexpired().start..u64::MAX).next() else {
+                return false;
+            };
+            let Ok(Some(slice)) = reader.unexpired_message(oldest) else { return false };
+            let Ok(record) = RecordView::parse(&slice) else { return false };
+            let passing_on = family
+                .iter()
+                .filter(|family| !is_retry_queue(&queue.topic) && family.may_pass_on(group, &record));
+            let mut takers = passing_on.flat_map(|family| family.sharers()).chain([group]);
+            !takers.any(|taker| self.would_take(taker, origin_of(queue, &record), &record))
+        })
+    }
+
+    fn reads_retries(&self, group: &str, audience: &Audience) -> bool {
+        audience.subscribes_to(&retry_topic(group))
+            || self.clients.consumer_connections(group).iter().any(|own| own.gets_retries_unasked())
+    }
+
+    /// Returns true if a consumer group would take a record as a retry, with its filters or those that its stopped consumers had.
+    fn would_take(&self, group: &str, topic: &str, record: &RecordView<'_>) -> bool {
+        let filters: Vec<_> = match self.clients.audience(group, None) {
+            Some(audience) if !self.reads_retries(group, &audience) => return false,
+            Some(audience) => {
+                audience.parties.iter().filter_map(|party| party.filter(topic)).cloned().collect()
+            }
+            None => self.gate.own_filters(group, topic),
+        };
+        !filters.is_empty() && filters.iter().all(|filter| filter.matches_record(record, &mut 0))
+    }
+}
