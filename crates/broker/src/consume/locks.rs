@@ -134,6 +134,10 @@ impl QueueLockManager {
             topics.get(name).is_some_and(|topic| *queue < topic.queues() || has_queue(name, *queue))
         });
         if lease_ms > 0 && !queues.is_empty() {
+            if self.is_limited_by_expired_locks(queues.len()) {
+                // Expired locks are removed only when a command advances the lock clock.
+                self.propose_lock_change(holder, Vec::new(), 0).await?;
+            }
             self.enforce_lock_limit(holder.group, &mut queues)?;
         }
         let mut granted = Vec::new();
@@ -164,6 +168,13 @@ impl QueueLockManager {
             .write(Entry::command::<Locks>(Purpose::Consumption, &request)?)
             .result_in_time::<Locks>()
             .await
+    }
+
+    /// Returns true if the table has no room for `wanted` more locks, although no lock was taken or renewed for a whole lease.
+    fn is_limited_by_expired_locks(&self, wanted: usize) -> bool {
+        let locks = &self.replica.state().locks;
+        let idle_ms = self.clock.now_ms(self.replica.role().term, locks) - locks.clock_ms();
+        idle_ms >= QUEUE_LOCK_LEASE.as_millis() as i64 && locks.count() + wanted > self.max
     }
 
     /// Enforces the limit on the number of locks. If the request could take the total above `self.max`, `queues` is reduced to
