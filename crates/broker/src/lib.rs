@@ -14,6 +14,7 @@
 //! | [`clients`] | connected producers and consumers by group, with their subscriptions |
 //! | [`replica`] | this member's role in the Raft group, its store and its state |
 //! | [`mod@env`], [`error`], [`limits`] | clock, threads and process id; errors; limits |
+//! | `sparse_map` | shrinks hash maps that have lost most of their entries |
 //!
 //! *Invariant*: this crate does not deal with request codes, headers or sockets. It identifies a client by its connection id.
 
@@ -35,6 +36,7 @@ pub mod produce;
 pub mod queue;
 pub mod replica;
 pub mod retain;
+mod sparse_map;
 pub mod state;
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,7 @@ use super::data::{Client, Connection, Membership};
 use super::group::ConsumerGroup;
 use super::listing::ClientListing;
 use super::members::{Member, Members};
+use crate::sparse_map::shrink_if_sparse;
 
 /// The registered producers and consumers, indexed by group name and by connection id.
 pub(super) struct ClientTables<C: Connection> {
@@ -88,6 +89,7 @@ impl<C: Connection> ClientTables<C> {
         let Some(removed) = members.remove(connection) else { return };
         if members.is_empty() {
             self.producers.remove(&membership.group);
+            shrink_if_sparse(&mut self.producers);
         }
         self.forget_membership(&removed.client, membership);
         let mut others = self.by_connection.get(&connection).into_iter().flatten();
@@ -107,6 +109,7 @@ impl<C: Connection> ClientTables<C> {
         let must_notify = group.members.count() < present && group.shares_queues();
         if group.members.is_empty() {
             self.consumers.remove(name);
+            shrink_if_sparse(&mut self.consumers);
         }
         self.forget_membership(&removed.client, membership);
         must_notify
@@ -121,6 +124,7 @@ impl<C: Connection> ClientTables<C> {
         memberships.remove(membership);
         if memberships.is_empty() {
             self.by_connection.remove(&connection);
+            shrink_if_sparse(&mut self.by_connection);
         }
     }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use raftmq_world::hash::HashMap;
 
+use crate::sparse_map::shrink_if_sparse;
+
 /// Values by group, topic and queue id. Cloning is cheap, because each group's values are copy-on-write.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueMap<V>(HashMap<String, Arc<GroupQueues<V>>>);
@@ -80,30 +82,36 @@ impl<V: Clone> QueueMap<V> {
                 topics.remove(topic);
             }
         }
+        shrink_if_sparse(topics);
         if topics.is_empty() {
-            self.0.remove(group);
+            self.remove_group(group);
         }
     }
 
     pub(crate) fn remove_topic(&mut self, topic: &str) {
         self.0.retain(|_, topics| {
             if topics.contains_key(topic) {
-                Arc::make_mut(topics).remove(topic);
+                let topics = Arc::make_mut(topics);
+                topics.remove(topic);
+                shrink_if_sparse(topics);
             }
             !topics.is_empty()
         });
+        shrink_if_sparse(&mut self.0);
     }
 
     pub(crate) fn remove_topic_of_group(&mut self, group: &str, topic: &str) {
         let Some(topics) = self.0.get_mut(group).map(Arc::make_mut) else { return };
         topics.remove(topic);
+        shrink_if_sparse(topics);
         if topics.is_empty() {
-            self.0.remove(group);
+            self.remove_group(group);
         }
     }
 
     pub(crate) fn remove_group(&mut self, group: &str) {
         self.0.remove(group);
+        shrink_if_sparse(&mut self.0);
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -15,6 +15,8 @@ use raftmq_store::StoreError;
 use raftmq_world::hash::HashMap;
 use serde::{Deserialize, Serialize};
 
+use crate::sparse_map::shrink_if_sparse;
+
 /// Expired locks of all consumer groups are removed at this interval, in ms as measured by the lock clock.
 const EXPIRED_LOCKS_SWEEP_MS: i64 = 60_000;
 
@@ -176,6 +178,7 @@ impl LockTable {
         if locks.is_empty() {
             self.groups.remove(&request.group);
         }
+        shrink_if_sparse(&mut self.groups);
         granted
     }
 
@@ -203,6 +206,7 @@ impl LockTable {
             }
         }
         self.groups.retain(|_, held| !held.is_empty());
+        shrink_if_sparse(&mut self.groups);
     }
 
     /// Returns the table's content for a snapshot, with the locks sorted.

@@ -14,6 +14,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::sparse_map::shrink_if_sparse;
+
 /// An entry that is identified by its name.
 pub trait Named: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Number that identifies the table in log entries and checkpoints.
@@ -200,6 +202,7 @@ impl<T: Named> NamedTable<T> {
     pub(super) fn remove(&self, name: &str) {
         let mut entries = self.entries.write();
         entries.by_name.remove(name);
+        shrink_if_sparse(&mut entries.by_name);
         self.record_change(entries, name.to_owned());
     }
 

@@ -11,6 +11,7 @@ use raftmq_world::hash::{HashMap, hash_of};
 
 use crate::metadata::dynamic_config::TransactionSettings;
 use crate::produce::group_clock::ClockReading;
+use crate::sparse_map::shrink_if_sparse;
 
 /// The wait before a half message's next check. It starts when the message is stored, and again at each check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,6 +214,7 @@ impl PendingHalfMessages {
         self.groups.remove_half_message(half.group);
         if self.by_key.get(&half.key_hash) == Some(&offset) {
             self.by_key.remove(&half.key_hash);
+            shrink_if_sparse(&mut self.by_key);
         }
         true
     }
