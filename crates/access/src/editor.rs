@@ -6,9 +6,10 @@ use crate::key::AclKey;
 use crate::rule::{Action, Actions, ResourcePattern, Rule, Rules};
 use crate::{HIDDEN_SECRET, quoted};
 
-const USERS_MAX: usize = 10_000;
+/// A broker group has at most this many users.
+pub const USERS_MAX: usize = 10_000;
 /// Limits the rules of all users together, so that the directory fits into one frame.
-const RULES_MAX: usize = 200_000;
+pub const RULES_MAX: usize = 200_000;
 const NAME_BYTES_MAX: usize = 128;
 const SECRET_BYTES_MAX: usize = 1024;
 

@@ -38,7 +38,7 @@ pub use audit::{AuditEntry, AuditLog, AuditSink, Outcome};
 pub use control::{AccessControl, Need, Principal};
 pub use denial::Denial;
 pub use directory::{Directory, DirectoryChange, Edit, RateLimits, Role, User};
-pub use editor::{EditError, Editor, UserUpdate, check_secret, check_user_name};
+pub use editor::{EditError, Editor, RULES_MAX, USERS_MAX, UserUpdate, check_secret, check_user_name};
 pub use grants::Grants;
 pub use key::{AclKey, SealedSecret};
 pub use plain_acl::{PlainAccount, PlainAcl, PlainPermission};

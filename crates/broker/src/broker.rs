@@ -43,7 +43,7 @@ use crate::limits::{COPY_ROOM_BYTES, Limits, SUBMIT_BATCH_BYTES};
 use crate::metadata::dynamic_config::{DynamicConfig, DynamicConfigStore};
 use crate::metadata::{ConsumerGroupRegistry, Deletions, LaneChecks, SystemTopics, TopicRegistry};
 use crate::observe::consume_progress::ConsumeProgress;
-use crate::observe::table_usage::TableUsageMonitor;
+use crate::observe::table_usage::{TableUsage, TableUsageMonitor};
 use crate::observe::traffic::Traffic;
 use crate::produce::delay::{DelayDelivery, DelayLevels};
 use crate::produce::group_clock::GroupClock;
@@ -161,6 +161,12 @@ impl<C: Connection> Broker<C> {
         ));
         let message_search = Arc::new(MessageSearch::new(replica.clone(), views.index.clone()));
         let half_message_limit = Arc::new(HalfMessageLimit::new(limits.pending_half_messages));
+        let table_usage = TableUsageMonitor::new(
+            replica.clone(),
+            dynamic_config.clone(),
+            half_message_limit.clone(),
+            &limits,
+        );
         let member = replica.group().clone();
         let waiting_room = WaitingRoom::new(move || member.feature_level());
         let member = replica.group().clone();
@@ -291,7 +297,7 @@ impl<C: Connection> Broker<C> {
                 clients.clone(),
                 env,
             ),
-            table_usage: TableUsageMonitor::new(replica.clone(), dynamic_config.clone()),
+            table_usage,
             threads: env.threads.clone(),
             role: replica.watch_role(),
             views,
@@ -312,5 +318,10 @@ impl<C: Connection> Broker<C> {
             consume_progress,
             clients,
         }
+    }
+
+    /// Returns how full the tables of this member are.
+    pub fn table_usages(&self) -> Vec<TableUsage> {
+        self.table_usage.usages()
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use raftmq_broker::clients::Client;
 use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 use raftmq_broker::observe::lag::{TopicLag, consumer_lags};
+use raftmq_broker::observe::table_usage::TableUsage;
 use raftmq_broker::observe::traffic::TopicTraffic;
 use raftmq_broker::retain::retention::{UnconsumedLoss, is_routine_hold};
 use raftmq_broker::state::SubscriptionGroup;
@@ -29,12 +30,9 @@ pub struct BrokerMetrics {
     pub settings: Arc<DynamicConfig>,
     pub topic_count: usize,
     pub group_count: usize,
-    pub offset_count: usize,
+    pub tables: Vec<TableUsage>,
     /// The number of lite topics of each parent, and under `NO_PARENT` that of light queues.
     pub children: Vec<(Arc<str>, usize)>,
-    pub lite_subscription_count: usize,
-    /// The remembered pairs of a broadcasting consumer and a topic.
-    pub broadcaster_count: usize,
     /// The totals of the existing topics that have had traffic.
     pub traffic: Vec<TopicMetrics>,
     /// The number of refused sends, by reason.
@@ -110,10 +108,8 @@ impl BrokerMetrics {
             settings: broker.settings(),
             topic_count: state.topics.count(),
             group_count: state.groups.count(),
-            offset_count: state.offsets.count(),
+            tables: broker.table_usages(),
             children: broker.replica().store().children().parents(),
-            lite_subscription_count: state.lite_subscriptions.count(),
-            broadcaster_count: state.broadcasters.count(),
             traffic: topic_metrics(context),
             refused_sends: context.stats.refusals(true),
             refused_requests: context.stats.refusals(false),

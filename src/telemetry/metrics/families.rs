@@ -181,14 +181,11 @@ pub(super) static FAMILIES: &[Family] = &[
         "Time for which a background task has been failing or hanging. Times below 30 s are reported as 0",
         |m, out| m.broker.stall_times.iter().try_for_each(|(task, t)| out.number(&[task], t.as_secs()))),
     member(("raftmq_table_entries", Gauge, &["table"]),
-        "Number of entries in each of these tables: topics, groups, offsets, children, lite_subscriptions and broadcasters",
-        |m, out| write_tables(out, [m.broker.topic_count, m.broker.group_count, m.broker.offset_count,
-            m.broker.children.iter().map(|(_, count)| count).sum(), m.broker.lite_subscription_count, m.broker.broadcaster_count])),
+        "Usage of each limit on a table, in entries or in the unit that the label names",
+        |m, out| m.broker.tables.iter().try_for_each(|table| out.number(&[table.label], table.count as u64))),
     member(("raftmq_table_entries_limit", Gauge, &["table"]),
-        "Maximum number of entries in each table. The limit of broadcasters is fixed, and the others come from the settings max_topics, max_groups, max_offsets, max_children and max_lite_subscriptions",
-        |m, out| write_tables(out, [m.broker.settings.tables.topics, m.broker.settings.tables.groups,
-            m.broker.settings.tables.offsets, m.broker.settings.tables.children,
-            m.broker.settings.tables.lite_subscriptions, raftmq_broker::limits::BROADCASTERS_MAX])),
+        "Limit of each table, in the same unit as its usage",
+        |m, out| m.broker.tables.iter().try_for_each(|table| out.number(&[table.label], table.limit as u64))),
     member(("raftmq_lite_topics", Gauge, &["topic"]), "Number of lite topics in each parent topic. Topics without lite topics are left out",
         |m, out| m.broker.children.iter().filter(|(parent, _)| **parent != *NO_PARENT)
             .try_for_each(|(parent, count)| out.number(&[&**parent], *count as u64))),
@@ -348,13 +345,6 @@ fn write_peers(
     peers.dedup_by_key(|peer| peer.id);
     let mut known = peers.into_iter().filter_map(|peer| Some((peer, value(peer)?)));
     known.try_for_each(|(peer, value)| out.fraction(&[&peer.id.to_string(), flag(peer.voter)], value))
-}
-
-fn write_tables(out: &mut Samples<'_, '_>, counts: [usize; 6]) -> fmt::Result {
-    ["topics", "groups", "offsets", "children", "lite_subscriptions", "broadcasters"]
-        .into_iter()
-        .zip(counts)
-        .try_for_each(|(table, count)| out.number(&[table], count as u64))
 }
 
 fn write_archive(

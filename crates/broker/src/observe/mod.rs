@@ -6,12 +6,12 @@
 //! | [`lag`] | the lag of all consumer groups at once |
 //! | [`traffic`], [`traffic_histograms`] | message counts and rates by queue; delivery times and sizes |
 //! | [`tasks`] | background tasks that make no progress |
-//! | `table_usage` | warnings before a replicated table is full |
+//! | [`table_usage`] | how full the tables are, and warnings before one is full |
 
 pub mod consume_progress;
 pub mod lag;
 pub mod report;
-pub(crate) mod table_usage;
+pub mod table_usage;
 pub mod tasks;
 pub mod traffic;
 pub mod traffic_histograms;

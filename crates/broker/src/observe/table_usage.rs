@@ -1,12 +1,21 @@
-//! Warns operators before a replicated table is full.
+//! Measures the tables against their limits, for the metrics and for a warning before a table is full.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_access::{RULES_MAX, USERS_MAX};
+use raftmq_message::kv::KvLimits;
+
 use crate::leader::{LeaderTask, Leadership};
-use crate::limits::{BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, REGISTRATION_BYTES_MAX};
+use crate::limits::{
+    BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, IN_FLIGHT_MESSAGES_MAX, LEVEL_RECALLS_MAX,
+    Limits, RECALLS_MAX, REGISTRATION_BYTES_MAX, TableLimits,
+};
 use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::produce::transactions::HalfMessageLimit;
 use crate::replica::Replica;
+use crate::state::State;
 
 /// Interval at which the sizes of the replicated tables are checked.
 const USAGE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -15,11 +24,13 @@ const USAGE_WARNING_PERCENT: usize = 80;
 
 /// Number of entries in a table, with its limit.
 #[derive(Clone, Copy, Debug)]
-struct TableUsage {
+pub struct TableUsage {
+    /// The value of the label `table` in the metrics. A released value never changes.
+    pub label: &'static str,
     /// The warning's name for the items that `count` counts, such as "topics".
     what: &'static str,
-    count: usize,
-    limit: usize,
+    pub count: usize,
+    pub limit: usize,
     /// The part of the warning that tells operators how to avoid reaching the limit.
     remedy: &'static str,
 }
@@ -34,6 +45,8 @@ impl TableUsage {
 pub(crate) struct TableUsageMonitor {
     replica: Arc<Replica>,
     dynamic_config: Arc<DynamicConfigStore>,
+    half_messages: Arc<HalfMessageLimit>,
+    locks_max: usize,
 }
 
 impl LeaderTask for TableUsageMonitor {
@@ -43,7 +56,7 @@ impl LeaderTask for TableUsageMonitor {
         let mut warned = Vec::new();
         loop {
             leadership.next_tick(USAGE_CHECK_INTERVAL).await;
-            for TableUsage { what, count, limit, remedy } in
+            for TableUsage { what, count, limit, remedy, .. } in
                 tables_with_new_high_usage(&self.usages(), &mut warned)
             {
                 tracing::warn!(
@@ -58,75 +71,177 @@ impl LeaderTask for TableUsageMonitor {
 }
 
 impl TableUsageMonitor {
-    pub(crate) fn new(replica: Arc<Replica>, dynamic_config: Arc<DynamicConfigStore>) -> Self {
-        Self { replica, dynamic_config }
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        dynamic_config: Arc<DynamicConfigStore>,
+        half_messages: Arc<HalfMessageLimit>,
+        limits: &Limits,
+    ) -> Self {
+        Self { replica, dynamic_config, half_messages, locks_max: limits.queue_locks }
     }
 
-    fn usages(&self) -> [TableUsage; 9] {
-        let state = self.replica.state();
+    pub(crate) fn usages(&self) -> Vec<TableUsage> {
         let limits = self.dynamic_config.current().tables;
-        let (children, name_bytes) = self.replica.store().children().totals();
-        [
-            TableUsage {
-                what: "topics",
-                count: state.topics.count(),
-                limit: limits.topics,
-                remedy: "raise maxTopicCount, or have unused consumer groups deleted with their retry topics \
-                     (unusedGroupReservedTime)",
-            },
-            TableUsage {
-                what: "subscription groups",
-                count: state.groups.count(),
-                limit: limits.groups,
-                remedy: "raise maxSubscriptionGroupCount, or have unused consumer groups deleted \
-                     (unusedGroupReservedTime)",
-            },
-            TableUsage {
-                what: "consumer offsets",
-                count: state.offsets.count(),
-                limit: limits.offsets,
-                remedy: "raise maxConsumerOffsetCount, or have unused consumer groups deleted \
-                     (unusedGroupReservedTime)",
-            },
-            TableUsage {
-                what: "topics in a registration with the name servers, counted in bytes",
-                count: state.topics.registration_bytes(),
-                limit: REGISTRATION_BYTES_MAX,
-                remedy: "delete unused topics, or have unused consumer groups deleted with their retry \
-                    topics (unusedGroupReservedTime)",
-            },
-            TableUsage {
-                what: "lite topics and light queues",
-                count: children,
-                limit: limits.children,
-                remedy: "raise max_children, set lite.topic.expiration, or delete light queues",
-            },
-            TableUsage {
-                what: "names of lite topics and light queues, counted in bytes",
-                count: name_bytes,
-                limit: CHILD_NAME_BYTES_MAX,
-                remedy: "set lite.topic.expiration, or delete light queues",
-            },
-            TableUsage {
-                what: "offsets in lite topics",
-                count: state.offsets.children.count(),
-                limit: CHILD_OFFSETS_MAX,
-                remedy: "set lite.topic.expiration, or delete unused consumer groups",
-            },
-            TableUsage {
-                what: "subscriptions to lite topics",
-                count: state.lite_subscriptions.count(),
-                limit: limits.lite_subscriptions,
-                remedy: "raise max_lite_subscriptions, or let consumers unsubscribe",
-            },
-            TableUsage {
-                what: "subscriptions of broadcasting consumers",
-                count: state.broadcasters.count(),
-                limit: BROADCASTERS_MAX,
-                remedy: "forget the consumers that will not return, with `raftmq group forget-stopped GROUP`",
-            },
-        ]
+        let child_totals = self.replica.store().children().totals();
+        measure(self.replica.state(), limits, self.locks_max, child_totals, &self.half_messages)
     }
+}
+
+/// Returns the usage of each limit at which the broker refuses more entries. A table that drops its oldest entries is left
+/// out, because it may stay full.
+fn measure(
+    state: &State,
+    limits: TableLimits,
+    locks_max: usize,
+    (children, name_bytes): (usize, usize),
+    half_messages: &HalfMessageLimit,
+) -> Vec<TableUsage> {
+    let (deferred_blocks, deferred_blocks_max) = state.deferred.usage();
+    let (transactions, transactions_max) = half_messages.usage();
+    let level_recalls = state
+        .level_recalls
+        .count_where(|recall| recall.offset >= state.delay.next_offset_of_level(recall.level));
+    let directory = state.users.directory();
+    let kv = state.kv.config();
+    vec![
+        TableUsage {
+            label: "topics",
+            what: "topics",
+            count: state.topics.count(),
+            limit: limits.topics,
+            remedy: "raise maxTopicCount, or have unused consumer groups deleted with their retry topics \
+                (unusedGroupReservedTime)",
+        },
+        TableUsage {
+            label: "groups",
+            what: "subscription groups",
+            count: state.groups.count(),
+            limit: limits.groups,
+            remedy: "raise maxSubscriptionGroupCount, or have unused consumer groups deleted \
+                (unusedGroupReservedTime)",
+        },
+        TableUsage {
+            label: "offsets",
+            what: "consumer offsets",
+            count: state.offsets.count(),
+            limit: limits.offsets,
+            remedy: "raise maxConsumerOffsetCount, or have unused consumer groups deleted \
+                (unusedGroupReservedTime)",
+        },
+        TableUsage {
+            label: "registration_bytes",
+            what: "topics in a registration with the name servers, counted in bytes",
+            count: state.topics.registration_bytes(),
+            limit: REGISTRATION_BYTES_MAX,
+            remedy: "delete unused topics, or have unused consumer groups deleted with their retry topics \
+                (unusedGroupReservedTime)",
+        },
+        TableUsage {
+            label: "children",
+            what: "lite topics and light queues",
+            count: children,
+            limit: limits.children,
+            remedy: "raise max_children, set lite.topic.expiration, or delete light queues",
+        },
+        TableUsage {
+            label: "child_name_bytes",
+            what: "names of lite topics and light queues, counted in bytes",
+            count: name_bytes,
+            limit: CHILD_NAME_BYTES_MAX,
+            remedy: "set lite.topic.expiration, or delete light queues",
+        },
+        TableUsage {
+            label: "lite_offsets",
+            what: "offsets in lite topics",
+            count: state.offsets.children.count(),
+            limit: CHILD_OFFSETS_MAX,
+            remedy: "set lite.topic.expiration, or delete unused consumer groups",
+        },
+        TableUsage {
+            label: "lite_subscriptions",
+            what: "subscriptions to lite topics",
+            count: state.lite_subscriptions.count(),
+            limit: limits.lite_subscriptions,
+            remedy: "raise max_lite_subscriptions, or let consumers unsubscribe",
+        },
+        TableUsage {
+            label: "broadcasters",
+            what: "subscriptions of broadcasting consumers",
+            count: state.broadcasters.count(),
+            limit: BROADCASTERS_MAX,
+            remedy: "forget the consumers that will not return, with `raftmq group forget-stopped GROUP`",
+        },
+        TableUsage {
+            label: "locks",
+            what: "queue locks",
+            count: state.locks.count(),
+            limit: locks_max,
+            remedy: "stop unused orderly consumers, or give their topics fewer queues",
+        },
+        TableUsage {
+            label: "unacknowledged_messages",
+            what: "unacknowledged messages",
+            count: state.pops.count(),
+            limit: IN_FLIGHT_MESSAGES_MAX,
+            remedy: "repair the consumers that receive messages without acknowledging them",
+        },
+        TableUsage {
+            label: "request_modes",
+            what: "request modes",
+            count: state.request_modes.count(),
+            limit: limits.groups,
+            remedy: "raise max_groups, or delete unused consumer groups",
+        },
+        TableUsage {
+            label: "deferred_blocks",
+            what: "blocks of deferred messages",
+            count: deferred_blocks,
+            limit: deferred_blocks_max,
+            remedy: "let all consumers of a consumer group subscribe alike",
+        },
+        TableUsage {
+            label: "recalls",
+            what: "recalled messages",
+            count: state.recalls.waiting_count(),
+            limit: RECALLS_MAX,
+            remedy: "recall fewer messages until the recalled ones are due",
+        },
+        TableUsage {
+            label: "level_recalls",
+            what: "cancelled messages with a delay level",
+            count: level_recalls,
+            limit: LEVEL_RECALLS_MAX,
+            remedy: "cancel fewer messages until the cancelled ones are due",
+        },
+        TableUsage {
+            label: "transactions",
+            what: "open transactions",
+            count: transactions,
+            limit: transactions_max,
+            remedy: "repair the producers that leave transactions open, or end these with `raftmq transaction`",
+        },
+        TableUsage {
+            label: "users",
+            what: "users",
+            count: directory.users().len(),
+            limit: USERS_MAX,
+            remedy: "delete unused users",
+        },
+        TableUsage {
+            label: "user_rules",
+            what: "rules of users",
+            count: directory.users().map(|user| user.rules.as_slice().len()).sum(),
+            limit: RULES_MAX,
+            remedy: "delete unused rules, or use name prefixes in rules",
+        },
+        TableUsage {
+            label: "kv_keys",
+            what: "keys of the KV configuration",
+            count: kv.namespaces().values().map(BTreeMap::len).sum(),
+            limit: KvLimits::default().keys as usize,
+            remedy: "delete unused keys",
+        },
+    ]
 }
 
 /// Returns the tables with high usage that are not in `warned`, and sets `warned` to all tables with high
@@ -140,13 +255,124 @@ fn tables_with_new_high_usage(usages: &[TableUsage], warned: &mut Vec<&'static s
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use raftmq_raft::Table;
+
     use super::*;
+    use crate::state::{
+        DeferredCommand, NamedCommand, OffsetCommand, OffsetCommit, PopQueue, QueueLockRequest, Removal,
+        SubscriptionGroup, Topic,
+    };
+
+    /// No metric watches these tables, or the tables that bound them. A new table needs a metric unless its size is fixed.
+    const TABLES_WITHOUT_METRIC: [&str; 13] = [
+        "archived",
+        "barriers",
+        "carried",
+        "delay",
+        "expired",
+        "handover",
+        "journal",
+        "layout",
+        "recent deletions",
+        "removals",
+        "rescues",
+        "retry cutoffs",
+        "settings",
+    ];
+
+    fn usages_of(state: &State) -> Vec<TableUsage> {
+        measure(
+            state,
+            TableLimits::default(),
+            Limits::default().queue_locks,
+            (0, 0),
+            &HalfMessageLimit::new(1),
+        )
+    }
+
+    /// Returns the limit and the labels of each table in the reference.
+    fn documented_tables() -> BTreeMap<&'static str, (&'static str, Vec<&'static str>)> {
+        let page = include_str!("../../../../docs/reference/limits.md");
+        let section = page.split("\n## ").find(|section| section.starts_with("Tables\n")).unwrap();
+        let mut tables = BTreeMap::new();
+        for row in section.lines().filter(|line| line.starts_with("| ")).skip(1) {
+            let cells: Vec<_> = row.split('|').map(str::trim).collect();
+            tables.insert(cells[1], (cells[3], cells[4].split('`').skip(1).step_by(2).collect()));
+        }
+        tables
+    }
+
+    #[test]
+    fn every_table_has_a_documented_limit() {
+        let state = State::default();
+        let documented = documented_tables();
+        // The registry prints the names of its tables in quotes.
+        let registry = format!("{:?}", state.tables());
+        let names: Vec<_> = registry.split('"').skip(1).step_by(2).collect();
+        assert!(names.contains(&"topics"), "{registry}");
+        for name in names {
+            let Some((limit, labels)) = documented.get(name) else {
+                panic!("limits.md lacks the table {name}")
+            };
+            assert!(!limit.is_empty(), "limits.md states no limit for the table {name}");
+            assert_eq!(
+                labels.is_empty(),
+                TABLES_WITHOUT_METRIC.contains(&name),
+                "the metric of the table {name}"
+            );
+        }
+        let listed: BTreeSet<_> =
+            documented.values().flat_map(|(_, labels)| labels.iter().copied()).collect();
+        let measured: BTreeSet<_> = usages_of(&state).iter().map(|usage| usage.label).collect();
+        assert_eq!(listed, measured);
+    }
+
+    #[test]
+    fn entries_go_with_their_topics_and_consumer_groups() {
+        let state = State::default();
+        let filled = || {
+            let usages = usages_of(&state).into_iter().filter(|usage| usage.count > 0);
+            usages.map(|usage| usage.label).collect::<Vec<_>>()
+        };
+        let names: Vec<_> = (0..200).map(|number| format!("n{number}")).collect();
+        for name in &names {
+            state.topics.apply(NamedCommand::Put(Topic::new(name.clone(), 1, 6))).unwrap();
+            state.groups.apply(NamedCommand::Put(SubscriptionGroup::new(name.clone()))).unwrap();
+            let commit = OffsetCommit { group: name.clone(), topic: name.clone(), queue_id: 0, offset: 5 };
+            state.offsets.apply(OffsetCommand::Commit(vec![commit])).unwrap();
+            let queue = PopQueue::new(name, name, 0);
+            state.deferred.apply(DeferredCommand::Add { queue, offsets: vec![1] }).unwrap();
+            let lock = QueueLockRequest {
+                group: name.clone(),
+                client_id: "c".to_owned(),
+                queues: vec![(name.clone(), 0)],
+                now_ms: 0,
+                lease_ms: 60_000,
+            };
+            state.locks.apply(lock).unwrap();
+        }
+        assert_eq!(
+            filled(),
+            ["topics", "groups", "offsets", "registration_bytes", "locks", "deferred_blocks"]
+        );
+        for name in &names {
+            state.groups.apply(NamedCommand::Delete { name: name.clone() }).unwrap();
+            state.offsets.apply(OffsetCommand::ForgetGroup(name.clone())).unwrap();
+        }
+        assert_eq!(filled(), ["topics", "registration_bytes", "locks"]);
+        for name in names {
+            state.removals.apply(Removal::Topic(name)).unwrap();
+        }
+        assert!(filled().is_empty(), "{:?}", filled());
+    }
 
     #[test]
     fn high_usage_is_warned_of_once_until_it_was_low() {
         let mut warned = Vec::new();
         let mut warned_of = |count| {
-            let topics = TableUsage { what: "topics", count, limit: 50, remedy: "" };
+            let topics = TableUsage { label: "", what: "topics", count, limit: 50, remedy: "" };
             let groups = TableUsage { what: "groups", count: 1, ..topics };
             tables_with_new_high_usage(&[topics, groups], &mut warned)
                 .iter()

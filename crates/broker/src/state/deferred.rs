@@ -60,6 +60,11 @@ impl Deferred {
         self.words.load(Ordering::Acquire) == 0
     }
 
+    /// Returns the number of words of all consumer groups, and its limit.
+    pub(crate) fn usage(&self) -> (usize, usize) {
+        (self.words.load(Ordering::Acquire), WORDS_MAX)
+    }
+
     /// Returns true if further messages may be deferred for a consumer group.
     pub fn has_room(&self, group: &str) -> bool {
         let words = self.words.load(Ordering::Acquire);

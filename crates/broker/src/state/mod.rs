@@ -1,7 +1,8 @@
 //! The state that a member keeps for its group, apart from message bodies: replicated *tables*, which change
 //! through the log, and *views*, which each member derives from its log.
 //!
-//! To add a table, write its module and add it to [`State::tables`].
+//! To add a table, write its module and add it to [`State::tables`]. State its limit in `docs/reference/limits.md`, and
+//! measure it in `observe/table_usage.rs`.
 //!
 //! | table | number | content |
 //! |---|---|---|

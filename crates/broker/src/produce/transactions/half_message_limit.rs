@@ -24,6 +24,11 @@ impl HalfMessageLimit {
         if is_full { Err(LimitReached::PendingHalfMessages(self.max).into()) } else { Ok(()) }
     }
 
+    /// Returns the current usage and its limit.
+    pub(crate) fn usage(&self) -> (usize, usize) {
+        (self.pending.load(Ordering::Relaxed), self.max)
+    }
+
     /// Sets the current usage: the number of pending half messages, plus four for each of their producer groups.
     pub(super) fn set_pending(&self, pending: usize) {
         self.pending.store(pending, Ordering::Relaxed);
