@@ -314,3 +314,25 @@ fn pages_skip_and_deliver_a_message_of_the_second_broker_group() {
     shop.expect("message show %DLQ%billing broker-b/0/0", "note");
     shop.expect("message show %RETRY%billing broker-b/0/0", "note");
 }
+
+#[test]
+fn commands_for_a_base_group_include_the_messages_of_its_lane() {
+    let mut shop = shop_with_jobs(&[]);
+    shop.run("offset reset Concurrent Jobs --to first --yes");
+    shop.run("group create canary --lane-of Concurrent --lane-rule TAGS='new'");
+    for (job, tag) in [("first", "new"), ("second", "new"), ("third", "old")] {
+        shop.send("Jobs", 0, &format!("UNIQ_KEY={job};__LITE_TOPIC=ann;TAGS={tag};"), job);
+    }
+    // The base group passes the lane's messages, and keeps its own in flight.
+    assert_eq!(Popper::Concurrent.pop(&mut shop, 1), ["third"]);
+    wait_until("the lease", || count(&shop, "/groups/Concurrent/in-flight") == 1);
+    wait_until("the lane's offset", || shop.get("/groups/canary")["lag"] == 3);
+    let base = shop.get("/groups/Concurrent");
+    assert_eq!(json!([base["lag"], base["lane_lag"]]), json!([3, 2]));
+    shop.expect("offset reset Concurrent Jobs --to last --preview", "skips 3 messages");
+    shop.expect("message show Jobs broker-a/0/0", "waiting in canary");
+
+    shop.expect("message skip Jobs broker-a/0/0 --group Concurrent --yes", "The lane canary has the message");
+    wait_until("the dead letter", || shop.get("/groups/canary")["dead_letters"] == 1);
+    shop.expect("message show Jobs broker-a/0/0", "dead in canary");
+}

@@ -1,5 +1,6 @@
 //! The reports that treat a base group and its lanes as one consumer group.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use raftmq_message::RecordView;
@@ -8,15 +9,18 @@ use raftmq_store::StoreError;
 
 use super::Broker;
 use crate::clients::{Audience, Connection, SubscriptionLookup};
+use crate::consume::filter::Filter;
 use crate::consume::owed::{Backlog, Fate, newest_copy_at, origin_of};
 use crate::consume::retry_queues::{addressee, is_retry_queue};
 use crate::queue::reader::QueueReader;
-use crate::state::PopQueue;
+use crate::state::{Family, PopQueue};
 
 /// A preview reads this many messages of a queue to tell whose they are. All further ones count for the lane.
 const PREVIEW_READS_MAX: usize = 20_000;
 /// The same for the lag, which is asked for much more often.
 const LAG_READS_MAX: usize = 1000;
+/// Of more deferred messages in a queue, a report reads an even sample of this size.
+const DEFERRED_READS_MAX: u64 = 256;
 
 /// The unconsumed messages of lanes that the backlog of their base group does not include.
 #[derive(Default)]
@@ -93,8 +97,8 @@ impl<C: Connection> Broker<C> {
                     } else {
                         let queue = PopQueue::new(lane, &topic.name, queue_id);
                         let unread = self.count_owned(&queue, backlog.next..end, LAG_READS_MAX);
-                        backlog.in_flight()
-                            + backlog.deferred()
+                        backlog.in_flight_below(end)
+                            + backlog.deferred_below(end)
                             + unread.unwrap_or(end.saturating_sub(backlog.next))
                     };
                     lag.messages += messages;
@@ -122,24 +126,36 @@ impl<C: Connection> Broker<C> {
         Some(last.map_or(owner, |(_, member)| member).to_owned())
     }
 
-    /// Returns true if the oldest deferred message of a queue matches neither the consumer group nor a member of its family that
-    /// could get it instead. Any other deferred message is about to be delivered. May block on the disk.
-    pub fn has_unmatched_deferred(&self, group: &str) -> bool {
+    /// Returns true if a consumer group has deferred messages, and neither it nor a member of its family would take any of them.
+    /// May block on the disk.
+    pub fn has_only_unmatched_deferred(&self, group: &str) -> bool {
         let state = self.replica.state();
         let family = state.lanes.family_of(group);
-        state.deferred.of_group(group).iter().any(|(queue, offsets)| {
+        let mut filters: BTreeMap<(&str, String), Vec<Filter>> = BTreeMap::new();
+        let mut has_unmatched = false;
+        for (queue, offsets) in state.deferred.of_group(group) {
             let reader = QueueReader::new(&self.replica, &queue.topic, queue.queue_id);
-            let Some(oldest) = offsets.within(reader.unexpired().start..u64::MAX).next() else {
-                return false;
-            };
-            let Ok(Some(slice)) = reader.unexpired_message(oldest) else { return false };
-            let Ok(record) = RecordView::parse(&slice) else { return false };
-            let passing_on = family
-                .iter()
-                .filter(|family| !is_retry_queue(&queue.topic) && family.may_pass_on(group, &record));
-            let mut takers = passing_on.flat_map(|family| family.sharers()).chain([group]);
-            !takers.any(|taker| self.would_take(taker, origin_of(queue, &record), &record))
-        })
+            let stored = reader.unexpired();
+            let step = offsets.count_in(stored.clone()).div_ceil(DEFERRED_READS_MAX).max(1);
+            for offset in offsets.within(stored).step_by(step as usize) {
+                let Ok(Some(slice)) = reader.unexpired_message(offset) else { continue };
+                let Ok(record) = RecordView::parse(&slice) else { continue };
+                let origin = origin_of(&queue, &record);
+                let may_pass_on =
+                    |family: &&Family| !is_retry_queue(&queue.topic) && family.may_pass_on(group, &record);
+                let sharers = family.as_deref().filter(may_pass_on).into_iter().flat_map(Family::sharers);
+                for taker in sharers.chain([group]) {
+                    let own = filters
+                        .entry((taker, origin.to_owned()))
+                        .or_insert_with(|| self.retry_filters(taker, origin));
+                    if !own.is_empty() && own.iter().all(|filter| filter.matches_record(&record, &mut 0)) {
+                        return false;
+                    }
+                }
+                has_unmatched = true;
+            }
+        }
+        has_unmatched
     }
 
     fn reads_retries(&self, group: &str, audience: &Audience) -> bool {
@@ -147,15 +163,14 @@ impl<C: Connection> Broker<C> {
             || self.clients.consumer_connections(group).iter().any(|own| own.gets_retries_unasked())
     }
 
-    /// Returns true if a consumer group would take a record as a retry, with its filters or those that its stopped consumers had.
-    fn would_take(&self, group: &str, topic: &str, record: &RecordView<'_>) -> bool {
-        let filters: Vec<_> = match self.clients.audience(group, None) {
-            Some(audience) if !self.reads_retries(group, &audience) => return false,
+    /// Returns the filters with which a consumer group takes the retries of a topic, or did until its consumers stopped.
+    fn retry_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
+        match self.clients.audience(group, None) {
+            Some(audience) if !self.reads_retries(group, &audience) => Vec::new(),
             Some(audience) => {
                 audience.parties.iter().filter_map(|party| party.filter(topic)).cloned().collect()
             }
             None => self.gate.own_filters(group, topic),
-        };
-        !filters.is_empty() && filters.iter().all(|filter| filter.matches_record(record, &mut 0))
+        }
     }
 }

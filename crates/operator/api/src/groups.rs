@@ -248,7 +248,7 @@ pub struct GroupSummary {
     /// The part of the lag that waits for a consumer whose subscription matches it.
     #[serde(default)]
     pub deferred: u64,
-    /// True if a subscription matches the oldest deferred messages, so that they will be delivered.
+    /// False if there are deferred messages and no consumer would take any of them.
     #[serde(default)]
     pub is_deferred_matched: bool,
     #[serde(default)]

@@ -235,7 +235,9 @@ pub(crate) fn of_unreported_members(broker: &Broker, late: &[String]) -> Vec<Fin
 }
 
 fn has_new_dead_letter(group: &GroupSummary, now_ms: i64) -> bool {
-    group.last_dead_letter_ms.is_some_and(|stored_ms| now_ms - stored_ms < DEAD_LETTER_REPORT_MS)
+    // The base group takes over those of an ended lane.
+    !is_ended_lane(group)
+        && group.last_dead_letter_ms.is_some_and(|stored_ms| now_ms - stored_ms < DEAD_LETTER_REPORT_MS)
 }
 
 pub(crate) fn needs_attention(group: &GroupSummary, now_ms: i64) -> bool {

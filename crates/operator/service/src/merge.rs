@@ -179,8 +179,13 @@ impl Merge for GroupSummary {
         self.is_broadcasting |= other.is_broadcasting;
         self.has_conflicts |= other.has_conflicts;
         self.conflicts_since_ms = self.conflicts_since_ms.into_iter().chain(other.conflicts_since_ms).min();
+        // A discard would reach all broker groups.
+        self.is_deferred_matched = match (self.deferred, other.deferred) {
+            (0, _) => other.is_deferred_matched,
+            (_, 0) => self.is_deferred_matched,
+            _ => self.is_deferred_matched || other.is_deferred_matched,
+        };
         self.deferred += other.deferred;
-        self.is_deferred_matched &= other.is_deferred_matched;
         self.is_paused |= other.is_paused;
         self.rate_limit = self.rate_limit.or(other.rate_limit);
         self.lane = self.lane.take().into_iter().chain(other.lane).max_by_key(|lane| lane.has_ended);

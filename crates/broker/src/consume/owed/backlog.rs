@@ -119,7 +119,7 @@ impl Backlog {
         self.deferred_below(self.next)
     }
 
-    fn deferred_below(&self, end: u64) -> u64 {
+    pub fn deferred_below(&self, end: u64) -> u64 {
         self.deferred.as_ref().map_or(0, |(first, offsets)| offsets.count_in(*first..end.min(self.next)))
     }
 
@@ -161,7 +161,7 @@ impl Backlog {
         self.in_flight_below(self.max_offset)
     }
 
-    fn in_flight_below(&self, end: u64) -> u64 {
+    pub fn in_flight_below(&self, end: u64) -> u64 {
         match &self.leases {
             Some(leases) if leases.first() >= Some(self.leased_from) && end >= self.next => {
                 leases.count() as u64

@@ -350,7 +350,7 @@ async fn message_is_held_by_its_owner_until_another_member_has_a_copy() {
     producer.store(&["paid", "refund"]).await;
     assert_eq!([0, 1, 2].map(|offset| holder(&f, offset)), ["G", "L", "L"]);
     assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 3));
-    assert!(!f.broker.context.broker.has_unmatched_deferred("L"), "the base group will get it");
+    assert!(!f.broker.context.broker.has_only_unmatched_deferred("L"), "the base group will get it");
     canary.commit("T", 3).await;
     assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["refund"]);
     assert_eq!([1, 2].map(|offset| holder(&f, offset)), ["L", "G"]);
@@ -362,7 +362,7 @@ async fn message_that_an_expression_fences_off_is_unmatched() {
     let (f, mut producer, [_stable, mut canary]) = start_family("TAGS = 'test'", "test", "paid").await;
     producer.store(&["test"]).await;
     assert_eq!(canary.pull("T", 1, 0).await, (vec![], 2));
-    assert!(f.broker.context.broker.has_unmatched_deferred("L"));
+    assert!(f.broker.context.broker.has_only_unmatched_deferred("L"));
     f.stop().await;
 }
 
@@ -412,5 +412,24 @@ async fn last_of_many_spent_lanes_still_hands_a_late_retry_back() {
     let fields = [("group", "L49"), ("offset", &position), ("delayLevel", "1")];
     producer.call_ok(Command::request(request::CONSUMER_SEND_MSG_BACK, fields.into_iter().collect())).await;
     f.wait_until(|f| f.broker.context.broker.queues().offset_bounds("%RETRY%G", 0).1 == 1).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deferred_messages_count_once_and_are_not_given_up_while_a_stopped_member_would_take_one() {
+    let (f, mut producer, [stable, mut canary]) = start_family("100%", "paid || refund", "paid").await;
+    let broker = &f.broker.context.broker;
+    drop(stable);
+    f.wait_until(|_| broker.clients().consumer_ids("G").is_empty()).await;
+    producer.store(&["other", "refund"]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 3));
+    canary.commit("T", 3).await;
+    assert_eq!((lag(&f, "G"), broker.lag_of_lanes("G").messages), (2, 0));
+
+    let queue = raftmq_broker::state::PopQueue { group: "L".into(), topic: "T".into(), queue_id: 0 };
+    let unmatched = raftmq_broker::state::DeferredCommand::Add { queue, offsets: vec![1] };
+    f.broker.context.replica.change_table::<raftmq_broker::state::Deferred>(&unmatched).await.unwrap();
+    assert_eq!(f.state.deferred.count_of("L"), 2);
+    assert!(!broker.has_only_unmatched_deferred("L"));
     f.stop().await;
 }

@@ -95,7 +95,7 @@ impl LocalMember {
                 .get(name)
                 .and_then(|known| known.disagreeing_since_ms),
             deferred: backlogs.iter().map(Backlog::deferred).sum(),
-            is_deferred_matched: !broker.has_unmatched_deferred(name),
+            is_deferred_matched: !broker.has_only_unmatched_deferred(name),
             is_paused: group.is_paused(),
             rate_limit: group.rate_limit(),
             lane: lane_of(group),

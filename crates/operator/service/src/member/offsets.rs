@@ -182,20 +182,20 @@ impl LocalMember {
         let mut waiting = if skips_retries { self.retry_count(&reset.group, &topic.name)? } else { 0 };
         for lane in resets.lanes_to_reset(&reset.group, &topic.name, skips_retries) {
             waiting += if skips_retries { self.retry_count(&lane, &topic.name)? } else { 0 };
-            for QueueReset { queue, before, .. } in &effect.queues {
+            for QueueReset { queue, .. } in &effect.queues {
                 let of_lane = PopQueue { group: lane.clone(), topic: topic.name.clone(), queue_id: *queue };
                 let planned = resets.plan_move(&of_lane, target, !skips_retries).map_err(problem_of)?;
                 let backlog = self.backlog(&lane, &topic.name, *queue);
                 // The later messages of the lane are in the lag of its base group too.
-                let passed = backlog.next..backlog.committed.and(*before).unwrap_or(0).min(planned.offset);
-                let unread =
-                    self.broker().count_of_lane(&lane, &topic.name, *queue, passed).map_err(unreadable)?;
-                let in_flight = backlog
-                    .lag_below(planned.offset.min(backlog.next))
-                    .saturating_sub(planned.retried.len() as u64);
-                effect.skipped += in_flight + unread;
-                retries += in_flight;
-                deferred += backlog.deferred();
+                let end = self.backlog(&reset.group, &topic.name, *queue).next.min(planned.offset);
+                let unread = self
+                    .broker()
+                    .count_of_lane(&lane, &topic.name, *queue, backlog.next..end)
+                    .map_err(unreadable)?;
+                let kept = planned.retried.len() as u64;
+                effect.skipped += backlog.in_flight_below(end).saturating_sub(kept) + unread;
+                retries += backlog.in_flight_below(planned.offset).saturating_sub(kept);
+                deferred += backlog.deferred_below(end);
             }
         }
         if skips_retries {
