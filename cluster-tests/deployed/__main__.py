@@ -19,6 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -43,6 +44,7 @@ ISOLATION = (
     "--kill-child",
 )
 SEED_MAX = 1_000_000
+SAVE_SECONDS = 15
 
 
 def parse_options() -> argparse.Namespace:
@@ -113,8 +115,15 @@ def run_isolated(options: argparse.Namespace, seed: int, binary: Path) -> bool:
     folder = Path(tempfile.mkdtemp(prefix=f"{plan.name}-", dir=WORK / "runs"))
     print(plan, flush=True)
     command = [*ISOLATION, sys.executable, "-m", "deployed", *arguments, "--inside", str(folder)]
-    has_passed = subprocess.call(command, env={**os.environ, "RAFTMQ_BIN": str(binary)}) == 0
-    shutil.rmtree(folder / "raftmq-nodes", ignore_errors=True)
+    run = subprocess.Popen(command, env={**os.environ, "RAFTMQ_BIN": str(binary)})
+    try:
+        has_passed = run.wait() == 0
+    finally:
+        # Ctrl-C reaches the run too, which then saves its history.
+        with suppress(subprocess.TimeoutExpired):
+            run.wait(SAVE_SECONDS)
+        run.kill()
+        shutil.rmtree(folder / "raftmq-nodes", ignore_errors=True)
     if has_passed:
         print(f"{plan.name} has passed; see {folder}", flush=True)
     else:

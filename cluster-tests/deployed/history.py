@@ -262,6 +262,7 @@ class MetricsView(View):
 
 class Rule(StrEnum):
     LOST = "a message is lost"
+    UNTRIED = "a dead letter has never failed"
     UNWANTED = "a consumer got a message that it must not get"
     EARLY = "a delayed message came early"
     BOTH_SIDES = "a lane and its base group both got a message"

@@ -77,7 +77,7 @@ def draw_changes(dice: random.Random) -> list[Event]:
         Spread(PARCELS, to_all=True),
         AddBroker(),
         AddNode(),
-        Rebalance(),
+        Rebalance(adds_node=True),
         Retire(),
         # Node 1 stays, because it is the only endpoint of some clients.
         Decommission(dice.randint(2, Plan.nodes)),
@@ -107,7 +107,9 @@ def draw_plan(seed: int, families: Sequence[str]) -> Plan:
     dice.shuffle(events)
     for index, event in enumerate(events):
         if isinstance(event, OVERLAPPING) and dice.random() < OVERLAP_SHARE:
-            events[index] = During(event, dice.randint(5, 15), Kill(dice.randrange(Plan.brokers)))
+            seconds = dice.randint(5, 15)
+            waits_for_mark = isinstance(event, (Resize, Spread, Retire)) and seconds % 2 == 0
+            events[index] = During(event, seconds, Kill(dice.randrange(Plan.brokers)), waits_for_mark)
     return Plan(f"seed-{seed}", clients, events, has_balancer, has_old_topics, seed=seed)
 
 

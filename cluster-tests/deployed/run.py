@@ -1,5 +1,6 @@
 """Carries out one plan, and returns its history."""
 
+import threading
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -8,7 +9,7 @@ from lib.commands import Failure, note
 
 from deployed.closing import close_stage
 from deployed.events.event import Event
-from deployed.history import FaultKind, History, Rule, Step
+from deployed.history import FaultKind, History, Kind, Outcome, Rule, Step
 from deployed.inspections import release_stranded_messages
 from deployed.opening import open_stage
 from deployed.plans import Plan
@@ -26,6 +27,11 @@ def run_plan(plan: Plan, binary: Path, folder: Path) -> History:
     def tell(text: object) -> None:
         note(f"{time.monotonic() - began:4.0f} s  {text}")
 
+    def complain_of_thread(failure: threading.ExceptHookArgs) -> None:
+        threading.__excepthook__(failure)
+        history.complain(f"a thread of the test has ended with {failure.exc_value!r}")
+
+    threading.excepthook = complain_of_thread
     with ExitStack() as stack:
         stack.callback(history.save, folder / HISTORY_FILE)
         stage = open_stage(stack, binary, folder, plan, history)
@@ -45,8 +51,25 @@ def run_plan(plan: Plan, binary: Path, folder: Path) -> History:
             close_stage(stage)
         except Failure as failure:
             history.complain(str(failure))
+        require_evidence(history)
         tell("done")
     return history
+
+
+def require_evidence(history: History) -> None:
+    """The judges find nothing wrong with records that are missing."""
+    kinds = {message.kind for message in history.messages if message.is_acknowledged}
+    evidence = {
+        "acknowledged plain message": Kind.PLAIN in kinds,
+        "acknowledged keyed message": Kind.KEYED in kinds,
+        "failed delivery": any(one.outcome is Outcome.FAILED for one in history.deliveries),
+        "status": history.statuses,
+        "view of a consumer group": history.groups,
+        "timeline": history.timelines,
+        "scrape of the metrics": history.metrics,
+    }
+    for name in (name for name, records in evidence.items() if not records):
+        history.complain(f"the history has no {name}")
 
 
 def play(stage: Stage, event: Event) -> None:

@@ -78,9 +78,15 @@ class AddNode(Event):
 
 @dataclass(frozen=True)
 class Rebalance(Event):
+    """Replicas that are already even have a reason to move only after a node is added."""
+
+    adds_node: bool = False
+
     SECONDS = 40
 
     def run(self, stage: Stage) -> None:
+        if self.adds_node:
+            AddNode().run(stage)
         change_layout(stage.operator, "cluster rebalance")
         check_layout(stage.operator, is_even=True)
         check_logins(stage.operator)

@@ -25,9 +25,9 @@ class ClientBug:
         return f"| {self.client} | {self.version} | {self.reason} | {self.remedy} |"
 
 
-def fails_unseen_repeat(violation: Violation, ledger: Ledger) -> bool:
+def fails_unseen_message(violation: Violation, ledger: Ledger) -> bool:
     clients = {one.client for one in ledger.history.instances if one.base == violation.base}
-    is_of_cpp = violation.rule is Rule.NOT_REPEATED and clients == {CPP_REMOTING.name}
+    is_of_cpp = violation.rule in (Rule.NOT_REPEATED, Rule.UNTRIED) and clients == {CPP_REMOTING.name}
     return is_of_cpp and ledger.is_dead(violation.base, violation.messages[0])
 
 
@@ -54,7 +54,7 @@ CLIENT_BUGS = (
         "the one in 0.4.4",
         "If the listener fails a message, all messages of the same pull fail, even unseen ones.",
         "Look for healthy messages among the dead letters, and resend them.",
-        fails_unseen_repeat,
+        fails_unseen_message,
     ),
     ClientBug(
         "C++ and Go, with remoting",

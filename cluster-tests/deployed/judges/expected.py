@@ -70,6 +70,9 @@ def foreign_brokers(violation: Violation, ledger: Ledger) -> set[str]:
 def balancer_hides_members(violation: Violation, ledger: Ledger) -> bool:
     if violation.finding and not re.search(r"Node \d+ (is down|does not report)", violation.finding.text):
         return False
+    members = violation.view.members if isinstance(violation.view, StatusView) else []
+    if sum(member.broker == violation.broker and member.state == "leader" for member in members) > 1:
+        return False
     return ledger.history.has_balancer and bool(foreign_brokers(violation, ledger))
 
 
@@ -100,6 +103,7 @@ def outage_is_blamed_on_message(violation: Violation, ledger: Ledger) -> bool:
     view = violation.view
     return (
         violation.rule is Rule.ADVICE
+        and "message skip" in violation.text
         and view is not None
         and any(
             fault.kind is FaultKind.OUTAGE and fault.covers(view.at_ms, CATCH_UP_MS)

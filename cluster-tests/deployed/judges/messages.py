@@ -8,6 +8,8 @@ from deployed.judges.violation import Violation
 
 # A client commits every five seconds, and only up to the oldest message whose listener still works.
 COMMIT_MS = 12_000
+# A message has used up its attempts this long after it was due.
+ATTEMPTS_MS = 60_000
 
 
 def judge_arrivals(ledger: Ledger) -> Iterator[Violation]:
@@ -42,6 +44,19 @@ def missed_repeats(ledger: Ledger) -> Iterator[Violation]:
                 yield Violation(
                     Rule.NOT_REPEATED, f"{base} has not got {message.name} again", base, (message,)
                 )
+
+
+def judge_dead_letters(ledger: Ledger) -> Iterator[Violation]:
+    """A fault or a consumer's end can use up the attempts of a message that no listener has seen."""
+    for base, names in ledger.history.dead_letters.items():
+        ends = [one.ended_ms for one in ledger.history.instances if one.base == base]
+        for message in filter(None, map(ledger.messages.get, names)):
+            life = Span(began_ms=message.began_ms, ended_ms=message.ended_ms + message.delay_ms + ATTEMPTS_MS)
+            has_failed = any(one.outcome is not Outcome.PROCESSED for one in ledger.deliveries(base, message))
+            is_interrupted = ledger.faults_around(life, ATTEMPTS_MS) or any(map(life.covers, ends))
+            if not has_failed and not is_interrupted:
+                text = f"{message.name} is a dead letter of {base}, although no listener has failed it"
+                yield Violation(Rule.UNTRIED, text, base, (message,))
 
 
 def judge_deliveries(ledger: Ledger) -> Iterator[Violation]:

@@ -5,13 +5,22 @@ from deployed.judges.advice import judge_advice
 from deployed.judges.client_bugs import CLIENT_BUGS
 from deployed.judges.expected import EXPECTED_FAULTS
 from deployed.judges.ledger import Ledger
-from deployed.judges.messages import judge_arrivals, judge_deliveries
+from deployed.judges.messages import judge_arrivals, judge_dead_letters, judge_deliveries
 from deployed.judges.order import judge_order
 from deployed.judges.pace import judge_limits, judge_sends
 from deployed.judges.views import judge_views
 from deployed.judges.violation import Violation
 
-JUDGES = (judge_arrivals, judge_deliveries, judge_order, judge_sends, judge_limits, judge_views, judge_advice)
+JUDGES = (
+    judge_arrivals,
+    judge_dead_letters,
+    judge_deliveries,
+    judge_order,
+    judge_sends,
+    judge_limits,
+    judge_views,
+    judge_advice,
+)
 
 
 def judge(ledger: Ledger) -> list[Violation]:

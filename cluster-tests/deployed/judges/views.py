@@ -135,8 +135,19 @@ def unnamed_groups(ledger: Ledger, view: StatusView) -> Iterator[Violation]:
                 yield Violation(Rule.MISSING_FINDING, f"nothing says that {group} hangs", group, (message,))
 
 
+def invented_down_nodes(ledger: Ledger, view: View, findings: list[Finding]) -> Iterator[Violation]:
+    """A node that is cut off, or whose broker group has stopped, cannot tell who else is down."""
+    if nodes_with(ledger, view, FaultKind.PARTITION, FaultKind.OUTAGE):
+        return
+    down = nodes_with(ledger, view, FaultKind.LOST_HOST, FaultKind.KILL)
+    for finding in findings:
+        if set(map(int, re.findall(r"Node (\d+) is down", finding.text))) - down:
+            yield Violation(Rule.FALSE_FINDING, finding.text, finding=finding)
+
+
 def false_findings(ledger: Ledger, view: View, findings: list[Finding]) -> Iterator[Violation]:
     if any(fault.covers(view.at_ms) for fault in ledger.history.faults):
+        yield from invented_down_nodes(ledger, view, findings)
         return
     for finding in findings:
         # While messages flow, a consumer group may really be behind.

@@ -16,9 +16,16 @@ class Arrivals(Story):
 
     def test_dead_letter_counts_only_for_its_own_group(self) -> None:
         message = self.send(1)
-        self.history.dead_letters["other"] = [message.name]
-        self.assert_verdict(Rule.LOST)
-        self.history.dead_letters[BASE] = [message.name]
+        self.deliver(message, 2, Outcome.FAILED)
+        self.history.dead_letters = {"other": [message.name]}
+        self.assert_verdict(Rule.LOST, Rule.UNTRIED)
+        self.history.dead_letters = {BASE: [message.name]}
+        self.assert_verdict()
+
+    def test_dead_letter_needs_a_failure_or_an_interruption(self) -> None:
+        self.history.dead_letters[BASE] = [self.send(1).name]
+        self.assert_verdict(Rule.UNTRIED)
+        self.fault(FaultKind.KILL, [1], 2, 4)
         self.assert_verdict()
 
     def test_failed_rolled_back_and_unwanted_messages_are_not_owed(self) -> None:
@@ -58,7 +65,7 @@ class Arrivals(Story):
         self.run_instance(BASE, "cpp-remoting")
         self.assert_verdict(Rule.NOT_REPEATED)
         self.history.dead_letters[BASE] = [message.name]
-        self.assert_verdict(Rule.NOT_REPEATED, cause="same pull")
+        self.assert_verdict(Rule.NOT_REPEATED, Rule.UNTRIED, cause="same pull")
 
     def test_lost_retry_of_cpp_has_no_excuse(self) -> None:
         self.deliver(self.send(1), 11, Outcome.FAILED)

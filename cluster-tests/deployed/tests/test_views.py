@@ -55,7 +55,7 @@ class Status(Story):
     def test_lost_host_has_to_be_shown_and_named(self) -> None:
         self.fault(FaultKind.LOST_HOST, [1], 40, 60)
         self.show(Finding("a: Node 10 is down."))
-        self.assert_verdict(Rule.MEMBERS, Rule.MISSING_FINDING)
+        self.assert_verdict(Rule.MEMBERS, Rule.MISSING_FINDING, Rule.FALSE_FINDING)
         self.show(Finding("a: Node 1 is down."), absent=1)
         self.assert_verdict()
 
@@ -141,6 +141,8 @@ class Advice(Story):
         self.assert_verdict(Rule.ADVICE)
         self.fault(FaultKind.OUTAGE, [1, 2], 10, 60)
         self.assert_verdict(Rule.ADVICE, cause="outage")
+        self.advise("Run `raftmq group discard-deferred`.")
+        self.assert_verdict(Rule.ADVICE)
 
     def test_message_that_hangs_its_listener_may_be_skipped(self) -> None:
         message = self.send(1)
