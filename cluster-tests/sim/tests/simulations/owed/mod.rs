@@ -20,6 +20,8 @@ const RARE_SEEDS: [u64; 8] = [67, 20, 33, 127, 159, 10, 158, 13];
 const FIXED_LITE_SEEDS: u64 = 15;
 const FIXED_ARCHIVE_SEEDS: u64 = 16;
 const FIXED_DEPLOYMENT_SEEDS: u64 = 12;
+/// This further seed pauses a consumer group and deletes offsets.
+const RARE_DEPLOYMENT_SEED: u64 = 17;
 
 /// Runs sequences one after another, and returns what they have used.
 fn run_fixed(sequences: impl Iterator<Item = Sequence> + Send) -> BTreeSet<String> {
@@ -35,7 +37,8 @@ fn run_seeds(seeds: Range<u64>) -> BTreeSet<String> {
 #[test]
 fn first_sequences_agree_with_the_model_and_use_every_operation() {
     let mut used = run_fixed((0..FIXED_LITE_SEEDS).map(Sequence::of_lite_topics));
-    let of_deployments = run_fixed((0..FIXED_DEPLOYMENT_SEEDS).map(Sequence::of_deployments));
+    let seeds = (0..FIXED_DEPLOYMENT_SEEDS).chain([RARE_DEPLOYMENT_SEED]);
+    let of_deployments = run_fixed(seeds.map(Sequence::of_deployments));
     for situation in DEPLOYMENT_SITUATIONS {
         assert!(of_deployments.contains(situation), "no sequence has reached this situation: {situation}");
     }
