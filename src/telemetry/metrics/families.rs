@@ -181,11 +181,12 @@ pub(super) static FAMILIES: &[Family] = &[
         "Time for which a background task has been failing or hanging. Times below 30 s are reported as 0",
         |m, out| m.broker.stall_times.iter().try_for_each(|(task, t)| out.number(&[task], t.as_secs()))),
     member(("raftmq_table_entries", Gauge, &["table"]),
-        "Usage of each limit on a table, in entries or in the unit that the label names",
+        "Size of each table, in entries or in the unit that the label names",
         |m, out| m.broker.tables.iter().try_for_each(|table| out.number(&[table.label], table.count as u64))),
     member(("raftmq_table_entries_limit", Gauge, &["table"]),
-        "Limit of each table, in the same unit as its usage",
-        |m, out| m.broker.tables.iter().try_for_each(|table| out.number(&[table.label], table.limit as u64))),
+        "Limit of each table, in the same unit as its size. Tables that never refuse an entry are left out",
+        |m, out| m.broker.tables.iter().filter_map(|table| Some((table.label, table.limit?)))
+            .try_for_each(|(label, limit)| out.number(&[label], limit as u64))),
     member(("raftmq_lite_topics", Gauge, &["topic"]), "Number of lite topics in each parent topic. Topics without lite topics are left out",
         |m, out| m.broker.children.iter().filter(|(parent, _)| **parent != *NO_PARENT)
             .try_for_each(|(parent, count)| out.number(&[&**parent], *count as u64))),

@@ -30,14 +30,21 @@ pub struct TableUsage {
     /// The warning's name for the items that `count` counts, such as "topics".
     what: &'static str,
     pub count: usize,
-    pub limit: usize,
+    /// The count at which the broker refuses more entries. It is `None` if the table never refuses any.
+    pub limit: Option<usize>,
     /// The part of the warning that tells operators how to avoid reaching the limit.
     remedy: &'static str,
 }
 
 impl TableUsage {
+    const fn without_limit(label: &'static str, count: usize) -> Self {
+        Self { label, what: label, count, limit: None, remedy: "" }
+    }
+
     fn has_reached_warning_level(&self) -> bool {
-        self.count.saturating_mul(100) >= self.limit.saturating_mul(USAGE_WARNING_PERCENT)
+        self.limit.is_some_and(|limit| {
+            self.count.saturating_mul(100) >= limit.saturating_mul(USAGE_WARNING_PERCENT)
+        })
     }
 }
 
@@ -87,8 +94,8 @@ impl TableUsageMonitor {
     }
 }
 
-/// Returns the usage of each limit at which the broker refuses more entries. A table that drops its oldest entries is left
-/// out, because it may stay full.
+/// Returns the usage of all tables that can grow. A table that drops its oldest entries has no limit here, because it may
+/// stay full.
 fn measure(
     state: &State,
     limits: TableLimits,
@@ -108,7 +115,7 @@ fn measure(
             label: "topics",
             what: "topics",
             count: state.topics.count(),
-            limit: limits.topics,
+            limit: Some(limits.topics),
             remedy: "raise maxTopicCount, or have unused consumer groups deleted with their retry topics \
                 (unusedGroupReservedTime)",
         },
@@ -116,7 +123,7 @@ fn measure(
             label: "groups",
             what: "subscription groups",
             count: state.groups.count(),
-            limit: limits.groups,
+            limit: Some(limits.groups),
             remedy: "raise maxSubscriptionGroupCount, or have unused consumer groups deleted \
                 (unusedGroupReservedTime)",
         },
@@ -124,7 +131,7 @@ fn measure(
             label: "offsets",
             what: "consumer offsets",
             count: state.offsets.count(),
-            limit: limits.offsets,
+            limit: Some(limits.offsets),
             remedy: "raise maxConsumerOffsetCount, or have unused consumer groups deleted \
                 (unusedGroupReservedTime)",
         },
@@ -132,7 +139,7 @@ fn measure(
             label: "registration_bytes",
             what: "topics in a registration with the name servers, counted in bytes",
             count: state.topics.registration_bytes(),
-            limit: REGISTRATION_BYTES_MAX,
+            limit: Some(REGISTRATION_BYTES_MAX),
             remedy: "delete unused topics, or have unused consumer groups deleted with their retry topics \
                 (unusedGroupReservedTime)",
         },
@@ -140,107 +147,116 @@ fn measure(
             label: "children",
             what: "lite topics and light queues",
             count: children,
-            limit: limits.children,
+            limit: Some(limits.children),
             remedy: "raise max_children, set lite.topic.expiration, or delete light queues",
         },
         TableUsage {
             label: "child_name_bytes",
             what: "names of lite topics and light queues, counted in bytes",
             count: name_bytes,
-            limit: CHILD_NAME_BYTES_MAX,
+            limit: Some(CHILD_NAME_BYTES_MAX),
             remedy: "set lite.topic.expiration, or delete light queues",
         },
         TableUsage {
             label: "lite_offsets",
             what: "offsets in lite topics",
             count: state.offsets.children.count(),
-            limit: CHILD_OFFSETS_MAX,
+            limit: Some(CHILD_OFFSETS_MAX),
             remedy: "set lite.topic.expiration, or delete unused consumer groups",
         },
         TableUsage {
             label: "lite_subscriptions",
             what: "subscriptions to lite topics",
             count: state.lite_subscriptions.count(),
-            limit: limits.lite_subscriptions,
+            limit: Some(limits.lite_subscriptions),
             remedy: "raise max_lite_subscriptions, or let consumers unsubscribe",
         },
         TableUsage {
             label: "broadcasters",
             what: "subscriptions of broadcasting consumers",
             count: state.broadcasters.count(),
-            limit: BROADCASTERS_MAX,
+            limit: Some(BROADCASTERS_MAX),
             remedy: "forget the consumers that will not return, with `raftmq group forget-stopped GROUP`",
         },
         TableUsage {
             label: "locks",
             what: "queue locks",
             count: state.locks.count(),
-            limit: locks_max,
+            limit: Some(locks_max),
             remedy: "stop unused orderly consumers, or give their topics fewer queues",
         },
         TableUsage {
             label: "unacknowledged_messages",
             what: "unacknowledged messages",
             count: state.pops.count(),
-            limit: IN_FLIGHT_MESSAGES_MAX,
+            limit: Some(IN_FLIGHT_MESSAGES_MAX),
             remedy: "repair the consumers that receive messages without acknowledging them",
         },
         TableUsage {
             label: "request_modes",
             what: "request modes",
             count: state.request_modes.count(),
-            limit: limits.groups,
+            limit: Some(limits.groups),
             remedy: "raise max_groups, or delete unused consumer groups",
         },
         TableUsage {
             label: "deferred_blocks",
             what: "blocks of deferred messages",
             count: deferred_blocks,
-            limit: deferred_blocks_max,
+            limit: Some(deferred_blocks_max),
             remedy: "let all consumers of a consumer group subscribe alike",
         },
         TableUsage {
             label: "recalls",
             what: "recalled messages",
             count: state.recalls.waiting_count(),
-            limit: RECALLS_MAX,
+            limit: Some(RECALLS_MAX),
             remedy: "recall fewer messages until the recalled ones are due",
         },
         TableUsage {
             label: "level_recalls",
             what: "cancelled messages with a delay level",
             count: level_recalls,
-            limit: LEVEL_RECALLS_MAX,
+            limit: Some(LEVEL_RECALLS_MAX),
             remedy: "cancel fewer messages until the cancelled ones are due",
         },
         TableUsage {
             label: "transactions",
             what: "open transactions",
             count: transactions,
-            limit: transactions_max,
+            limit: Some(transactions_max),
             remedy: "repair the producers that leave transactions open, or end these with `raftmq transaction`",
         },
         TableUsage {
             label: "users",
             what: "users",
             count: directory.users().len(),
-            limit: USERS_MAX,
+            limit: Some(USERS_MAX),
             remedy: "delete unused users",
         },
         TableUsage {
             label: "user_rules",
             what: "rules of users",
             count: directory.users().map(|user| user.rules.as_slice().len()).sum(),
-            limit: RULES_MAX,
+            limit: Some(RULES_MAX),
             remedy: "delete unused rules, or use name prefixes in rules",
         },
         TableUsage {
             label: "kv_keys",
             what: "keys of the KV configuration",
             count: kv.namespaces().values().map(BTreeMap::len).sum(),
-            limit: KvLimits::default().keys as usize,
+            limit: Some(KvLimits::default().keys as usize),
             remedy: "delete unused keys",
         },
+        TableUsage::without_limit("journal", state.journal.count()),
+        TableUsage::without_limit("recent_deletions", state.recent_deletion_count()),
+        TableUsage::without_limit("expired_topics", state.expiry_offsets.topic_count()),
+        TableUsage::without_limit("retry_cutoffs", state.retry_cutoffs.count()),
+        TableUsage::without_limit("barriers", state.barriers.all().len()),
+        TableUsage::without_limit("carried_records", state.carried.parcel_count()),
+        TableUsage::without_limit("archived_objects", state.archived.catalog.objects().all().count()),
+        TableUsage::without_limit("rescues", state.archived.catalog.deleted_topics().all().count()),
+        TableUsage::without_limit("layout_bytes", state.layout.get().map_or(0, |layout| layout.text.len())),
     ]
 }
 
@@ -262,25 +278,11 @@ mod tests {
     use super::*;
     use crate::state::{
         DeferredCommand, NamedCommand, OffsetCommand, OffsetCommit, PopQueue, QueueLockRequest, Removal,
-        SubscriptionGroup, Topic,
+        RetryCutoff, SubscriptionGroup, Topic,
     };
 
-    /// No metric watches these tables, or the tables that bound them. A new table needs a metric unless its size is fixed.
-    const TABLES_WITHOUT_METRIC: [&str; 13] = [
-        "archived",
-        "barriers",
-        "carried",
-        "delay",
-        "expired",
-        "handover",
-        "journal",
-        "layout",
-        "recent deletions",
-        "removals",
-        "rescues",
-        "retry cutoffs",
-        "settings",
-    ];
+    /// These tables have a fixed size. Every other table needs a metric, or that of a table that bounds it.
+    const TABLES_WITHOUT_METRIC: [&str; 4] = ["delay", "handover", "removals", "settings"];
 
     fn usages_of(state: &State) -> Vec<TableUsage> {
         measure(
@@ -333,7 +335,8 @@ mod tests {
     fn entries_go_with_their_topics_and_consumer_groups() {
         let state = State::default();
         let filled = || {
-            let usages = usages_of(&state).into_iter().filter(|usage| usage.count > 0);
+            let usages =
+                usages_of(&state).into_iter().filter(|usage| usage.limit.is_some() && usage.count > 0);
             usages.map(|usage| usage.label).collect::<Vec<_>>()
         };
         let names: Vec<_> = (0..200).map(|number| format!("n{number}")).collect();
@@ -369,10 +372,19 @@ mod tests {
     }
 
     #[test]
+    fn table_without_limit_is_counted_but_never_warned_of() {
+        let state = State::default();
+        state.retry_cutoffs.apply(NamedCommand::Put(RetryCutoff::new("g", None, 9))).unwrap();
+        let cutoffs = usages_of(&state).into_iter().find(|usage| usage.label == "retry_cutoffs").unwrap();
+        assert_eq!((cutoffs.count, cutoffs.limit), (1, None));
+        assert!(!TableUsage { count: usize::MAX, ..cutoffs }.has_reached_warning_level());
+    }
+
+    #[test]
     fn high_usage_is_warned_of_once_until_it_was_low() {
         let mut warned = Vec::new();
         let mut warned_of = |count| {
-            let topics = TableUsage { label: "", what: "topics", count, limit: 50, remedy: "" };
+            let topics = TableUsage { label: "", what: "topics", count, limit: Some(50), remedy: "" };
             let groups = TableUsage { what: "groups", count: 1, ..topics };
             tables_with_new_high_usage(&[topics, groups], &mut warned)
                 .iter()

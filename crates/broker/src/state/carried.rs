@@ -63,6 +63,10 @@ impl Carried {
         self.queues.read().get(&(topic.to_owned(), queue_id)).cloned().unwrap_or_default()
     }
 
+    pub(crate) fn parcel_count(&self) -> usize {
+        self.queues.read().values().map(|parcels| parcels.len()).sum()
+    }
+
     pub(crate) fn has_topic(&self, topic: &str) -> bool {
         let queues = self.queues.read();
         queues.range((topic.to_owned(), 0)..).next().is_some_and(|((first, _), _)| first == topic)

@@ -59,6 +59,11 @@ impl ExpiryOffsets {
         self.image.read().topics.contains_key(topic)
     }
 
+    /// Returns the number of topics that have expired beyond the start of the log.
+    pub(crate) fn topic_count(&self) -> usize {
+        self.image.read().topics.len()
+    }
+
     fn expire_queues(&self, image: &ExpiryOffsetsImage) {
         if let Some(queues) = &self.queues {
             queues.expire(image.log);

@@ -103,6 +103,10 @@ pub struct Journal(RwLock<Content>);
 impl Journal {
     pub const FEATURE_LEVEL: FeatureLevel = 9;
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.read().entries.len()
+    }
+
     /// Returns the revision up to which this broker group has made the changes; 0 if it has made none.
     pub fn followed(&self) -> u64 {
         self.0.read().followed

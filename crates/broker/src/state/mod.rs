@@ -270,6 +270,11 @@ impl State {
         }
     }
 
+    /// Returns the number of entries in [`RecentDeletions`].
+    pub(crate) fn recent_deletion_count(&self) -> usize {
+        self.removals.recent.count()
+    }
+
     /// Returns the registry of all tables, through which the Raft layer applies committed changes.
     pub fn tables(&self) -> Tables {
         Tables::new(FEATURE_LEVEL)

@@ -225,6 +225,12 @@ pub struct RecentDeletions {
 }
 
 impl RecentDeletions {
+    /// Returns the number of deleted names and of their offsets.
+    pub(super) fn count(&self) -> usize {
+        let known = self.known.read();
+        known.topics.entries + known.light_queues.entries
+    }
+
     pub(super) fn record(&self, topic: &str, offsets: OffsetsByGroup) {
         let mut known = self.known.write();
         let content = known.content_for_change(topic);
