@@ -234,17 +234,43 @@ impl Retries {
         topic: Option<&str>,
     ) -> Result<(), Error> {
         self.replica.wait_until_visible().await;
-        let Some(first) = self.first_waiting().filter(|_| self.is_upgraded()) else { return Ok(()) };
-        let cutoff = RetryCutoff::new(group, topic, self.replica.store().max_physical_offset());
-        let earlier = self.replica.state().retry_cutoffs.all().into_iter();
-        let obsolete = earlier.filter(|old| old.below <= first).take(REMOVALS_PER_CHANGE_MAX);
-        let deletions = obsolete.map(|old| NamedCommand::Delete { name: old.name().to_owned() });
-        let change = Change::from_commands::<RetryCutoffs>(deletions.chain([NamedCommand::Put(cutoff)]))?;
-        if let Some(change) = change {
-            leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
+        if !self.is_upgraded() || self.first_waiting().is_none() {
+            return Ok(());
         }
+        let cutoff = RetryCutoff::new(group, topic, self.replica.store().max_physical_offset());
+        let command = NamedCommand::Put(cutoff);
+        leadership.write(Entry::command::<RetryCutoffs>(Purpose::FreeingSpace, &command)?).in_time().await?;
         self.replica.wait_until_visible().await;
         Ok(())
+    }
+
+    /// Removes some of the cutoffs whose retries are past.
+    pub(super) async fn remove_obsolete_cutoffs(&self, leadership: &mut Leadership) -> Result<(), Error> {
+        if self.obsolete_cutoffs().is_empty() {
+            return Ok(());
+        }
+        // Cutoffs are written under this lock, so no newer one with the same name is removed.
+        let lock = leadership.lock_copies().await;
+        let deletions = self.obsolete_cutoffs().into_iter().map(|name| NamedCommand::Delete { name });
+        let change = Change::from_commands::<RetryCutoffs>(deletions)?;
+        if let Some(change) = change {
+            lock.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the names of cutoffs below which no message waits, as many as fit into one change.
+    fn obsolete_cutoffs(&self) -> Vec<String> {
+        let state = self.replica.state();
+        // The place of a carried message does not tell where it was stored first.
+        if state.retry_cutoffs.count() == 0 || state.carried.has_topic(SCHEDULE_TOPIC) {
+            return Vec::new();
+        }
+        // A message that is not dispatched yet may wait too, so this offset is read first.
+        let dispatched = self.replica.store().dispatched_physical_offset();
+        let first = self.first_waiting().map_or(dispatched, |first| first.min(dispatched));
+        let obsolete = state.retry_cutoffs.all().into_iter().filter(|cutoff| cutoff.below <= first);
+        obsolete.take(REMOVALS_PER_CHANGE_MAX).map(|cutoff| cutoff.name().to_owned()).collect()
     }
 
     /// Returns a physical offset before which no message waits for a delay level; `None` if none does.

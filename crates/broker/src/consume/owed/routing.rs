@@ -1,5 +1,5 @@
 //! The leader's task that moves retries to where their group reads: between the queues for pulls and for
-//! pops, and out of a queue that has got a second owner.
+//! pops, and out of a queue that has got a second owner. It also removes the cutoffs whose retries are past.
 //!
 //! *Invariant 12* of ARCHITECTURE.md: the copies and the cursor that passes their originals are one entry.
 
@@ -56,6 +56,9 @@ impl Retries {
                     }
                     tokio::task::consume_budget().await;
                 }
+            }
+            if let Err(error) = self.remove_obsolete_cutoffs(leadership).await {
+                step.fail(error);
             }
             drop(step);
             if !has_more {
