@@ -238,6 +238,31 @@ mod tests {
     use raftmq_raft::Table as _;
 
     use super::*;
+    use crate::state::{Topic, TopicCommand};
+    use crate::tests::start_single_member;
+
+    #[tokio::test]
+    async fn expired_locks_in_a_full_table_make_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let replica = start_single_member(dir.path()).await;
+        replica.state().topics.apply(TopicCommand::Put(Topic::new("t", 1, 6))).unwrap();
+        let locks = QueueLockManager { max: 1, ..QueueLockManager::new(replica.clone(), &Limits::default()) };
+        let queues = vec![("t".to_owned(), 0)];
+        let first = LockHolder { group: "first", client_id: "c" };
+        let second = LockHolder { group: "second", ..first };
+        assert_eq!(locks.lock(first, queues.clone()).await.unwrap(), queues);
+        assert!(!locks.is_limited_by_expired_locks(1));
+        assert_eq!(
+            locks.lock(second, queues.clone()).await.unwrap_err(),
+            Error::from(LimitReached::Locks(1))
+        );
+
+        locks.clock.0.lock().as_mut().unwrap().base_ms += 2 * QUEUE_LOCK_LEASE.as_millis() as i64;
+        assert!(locks.is_limited_by_expired_locks(1) && !locks.is_limited_by_expired_locks(0));
+        assert_eq!(locks.lock(second, queues.clone()).await.unwrap(), queues);
+        assert_eq!(replica.state().locks.count(), 1);
+        replica.group().shutdown().await;
+    }
 
     #[test]
     fn new_leader_continues_lock_clock_of_group() {
