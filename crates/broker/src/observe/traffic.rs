@@ -33,8 +33,7 @@ const TRAFFIC_SERIES_WITH_QUEUES_MAX: usize = TRAFFIC_SERIES_MAX / 2;
 /// Messages that are older than this when they are dispatched are not counted: they are not current traffic, but reach a
 /// member that is catching up.
 const COUNTED_MESSAGE_AGE_MAX_MS: u64 = 60_000;
-/// While the number of series is at [`TRAFFIC_SERIES_MAX`], those without traffic for a day are removed at this interval, in
-/// ticks.
+/// From [`TRAFFIC_SERIES_WITH_QUEUES_MAX`] series on, those without traffic for a day are removed at this interval, in ticks.
 const IDLE_SERIES_SWEEP_TICKS: u64 = 60;
 
 /// Totals of one kind of traffic.
@@ -316,7 +315,9 @@ fn key_of_queue(of_topic: u64, queue_id: u32) -> u64 {
 
 impl SeriesTable {
     fn add(&mut self, tick: u64, topic: &str, queue_id: u32, kind: TrafficKind<'_>, counts: TrafficCounts) {
-        if self.series.len() + 1 >= TRAFFIC_SERIES_MAX && tick >= self.last_sweep + IDLE_SERIES_SWEEP_TICKS {
+        if self.series.len() + 1 >= TRAFFIC_SERIES_WITH_QUEUES_MAX
+            && tick >= self.last_sweep + IDLE_SERIES_SWEEP_TICKS
+        {
             self.last_sweep = tick;
             self.series.retain(|_, series| !series.is_silent(tick));
         }
@@ -422,6 +423,20 @@ mod tests {
         traffic.messages_arrived(&[arrival(0), arrival(1)], true);
         let expected = TopicTraffic { messages: 4, bytes: 100, ..TopicTraffic::new("t", TrafficKind::Put) };
         assert_eq!(traffic.by_topic(), [expected]);
+    }
+
+    #[test]
+    fn silent_series_make_space_for_new_queues() {
+        let clock = Arc::new(TestClock::default());
+        let traffic = Traffic::new(clock.clone(), &[]);
+        let one = TrafficCounts { messages: 1, ..TrafficCounts::default() };
+        for queue in 0..TRAFFIC_SERIES_WITH_QUEUES_MAX as u32 {
+            traffic.add("t", queue, TrafficKind::Put, one);
+        }
+        clock.0.store(2 * 86_400, Ordering::Relaxed);
+        traffic.add("u", 0, TrafficKind::Put, one);
+        assert_eq!(message_counts(traffic.counts_of("u", Some(0), TrafficKind::Put)), Some([1, 1, 1]));
+        assert_eq!(traffic.table.lock().series.len(), 2);
     }
 
     #[test]
