@@ -60,8 +60,12 @@ impl Members {
 
     /// Returns this node's member of a broker, if it has one that runs.
     pub(crate) fn running(&self, broker: &str) -> Option<LocalMember> {
-        let server =
-            self.node.members().iter().find(|member| member.broker_name() == broker)?.server().ok()?;
+        let members = self.node.members();
+        // The parts of a broker group go when it has left this node and no call uses them.
+        self.lasting.lock().retain(|name, parts| {
+            Arc::strong_count(parts) > 1 || members.iter().any(|member| member.broker_name() == name.as_str())
+        });
+        let server = members.iter().find(|member| member.broker_name() == broker)?.server().ok()?;
         let lasting = self.lasting.lock().entry(broker.to_owned()).or_default().clone();
         Some(LocalMember {
             node: self.node.clone(),
