@@ -221,6 +221,9 @@ impl BrokerTable {
         for (what, text) in [("cluster name", cluster), ("broker name", broker), ("broker address", addr)] {
             check_name(what, text)?;
         }
+        if !registration.ha_addr.is_empty() {
+            check_name("replication address", &registration.ha_addr)?;
+        }
         if *id < 0 {
             return Err(TableError::NegativeId(*id));
         }

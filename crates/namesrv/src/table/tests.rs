@@ -31,6 +31,14 @@ fn owned_pairs(expected: &[(i64, &str)]) -> Vec<(i64, String)> {
     expected.iter().map(|(id, addr)| (*id, (*addr).to_owned())).collect()
 }
 
+#[test]
+fn overlong_replication_address_is_refused() {
+    let mut table = BrokerTable::new(LIMITS);
+    let with_length = |length| MemberRegistration { ha_addr: "a".repeat(length), ..member(0, "one", 5) };
+    assert!(matches!(table.register(0, 1, with_length(NAME_BYTES_MAX + 1)), Err(TableError::Name { .. })));
+    table.register(0, 1, with_length(0)).unwrap();
+}
+
 /// Returns a table with a leader on connection 1, and two followers on connections 2 and 3.
 fn three_members() -> BrokerTable {
     let mut table = BrokerTable::new(LIMITS);
