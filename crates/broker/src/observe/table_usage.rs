@@ -257,6 +257,7 @@ fn measure(
         TableUsage::without_limit("archived_objects", state.archived.catalog.objects().all().count()),
         TableUsage::without_limit("rescues", state.archived.catalog.deleted_topics().all().count()),
         TableUsage::without_limit("layout_bytes", state.layout.get().map_or(0, |layout| layout.text.len())),
+        TableUsage::without_limit("handover_queues", state.handover.copied_queue_count()),
     ]
 }
 
@@ -282,7 +283,7 @@ mod tests {
     };
 
     /// These tables have a fixed size. Every other table needs a metric, or that of a table that bounds it.
-    const TABLES_WITHOUT_METRIC: [&str; 4] = ["delay", "handover", "removals", "settings"];
+    const TABLES_WITHOUT_METRIC: [&str; 3] = ["delay", "removals", "settings"];
 
     fn usages_of(state: &State) -> Vec<TableUsage> {
         measure(

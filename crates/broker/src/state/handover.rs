@@ -31,6 +31,10 @@ pub struct Handover {
 }
 
 impl Handover {
+    pub(crate) fn copied_queue_count(&self) -> usize {
+        self.copied.read().len()
+    }
+
     /// Returns the id of the change whose handover is running.
     pub fn change(&self) -> Option<u64> {
         Some(self.change.load(Ordering::Acquire)).filter(|change| *change > 0)
