@@ -1,15 +1,15 @@
 //! Limits log lines about refused requests to one per second for each consumer group and response code. The broker logs refusals
 //! because clients rarely do, and limits the rate because clients keep retrying.
 
-use raftmq_world::hash::HashMap;
+use raftmq_world::hash::{HashMap, hash_of};
 
 use parking_lot::Mutex;
 
 use crate::limits::{REFUSAL_LOG_ENTRIES_MAX, REFUSAL_LOG_INTERVAL};
 
-/// The rate limiter's state, keyed by consumer group and response code.
+/// The rate limiter's state, keyed by the hash of consumer group and response code, because a refused name may have any length.
 #[derive(Default)]
-pub(crate) struct RefusalLog(Mutex<HashMap<(String, i32), RefusalCount>>);
+pub(crate) struct RefusalLog(Mutex<HashMap<u64, RefusalCount>>);
 
 struct RefusalCount {
     /// Time of the last log line, in ms of the caller's clock.
@@ -23,8 +23,9 @@ impl RefusalLog {
     pub(crate) fn record(&self, group: &str, code: i32, now_ms: u64) -> Option<u64> {
         let gap_ms = REFUSAL_LOG_INTERVAL.as_millis() as u64;
         let is_over = |refusals: &RefusalCount| refusals.logged_ms + gap_ms <= now_ms;
+        let key = hash_of((group, code));
         let mut groups = self.0.lock();
-        if let Some(refusals) = groups.get_mut(&(group.to_owned(), code)) {
+        if let Some(refusals) = groups.get_mut(&key) {
             if !is_over(refusals) {
                 refusals.unlogged += 1;
                 return None;
@@ -38,7 +39,7 @@ impl RefusalLog {
         if groups.len() >= REFUSAL_LOG_ENTRIES_MAX {
             return None;
         }
-        groups.insert((group.to_owned(), code), RefusalCount { logged_ms: now_ms, unlogged: 0 });
+        groups.insert(key, RefusalCount { logged_ms: now_ms, unlogged: 0 });
         Some(0)
     }
 }
