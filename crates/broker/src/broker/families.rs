@@ -160,7 +160,7 @@ impl<C: Connection> Broker<C> {
 
     fn reads_retries(&self, group: &str, audience: &Audience) -> bool {
         audience.subscribes_to(&retry_topic(group))
-            || self.clients.consumer_connections(group).iter().any(|own| own.gets_retries_unasked())
+            || self.clients.consumer_clients(group).iter().any(|own| own.connection.gets_retries_unasked())
     }
 
     /// Returns the filters with which a consumer group takes the retries of a topic, or did until its consumers stopped.
