@@ -158,3 +158,12 @@ class Advice(Story):
         self.assert_verdict()
         self.subscribe(BASE, ["gift"], 40)
         self.assert_verdict(Rule.ADVICE)
+
+    def test_discard_may_count_only_the_messages_of_a_version_that_has_gone(self) -> None:
+        self.subscribe(BASE, ["gift"], 0, 10)
+        for tag in ("gift", "paid"):
+            self.deliver(self.send(1, tag=tag), 70)
+        for text, rules in (("has 1 deferred message", []), ("has 2 deferred messages", [Rule.ADVICE])):
+            self.advise("Run `raftmq group discard-deferred`.")
+            self.history.groups[0].findings[0].text = text
+            self.assert_verdict(*rules)
