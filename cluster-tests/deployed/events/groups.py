@@ -18,8 +18,6 @@ REPLAY_MS = 10_000
 # The broker groups need a moment to agree on their shares of a new limit.
 LIMIT_SETTLE_SECONDS = 4
 LIMIT_SECONDS = 10
-# Two cores deliver this many messages a second in all, so the consumer groups take turns at higher limits.
-MACHINE_RATE = 250
 
 
 def position_at(at_ms: int) -> str:
@@ -91,28 +89,21 @@ class LimitRate(Event):
     def run(self, stage: Stage) -> None:
         groups = [application.billing for application in stage.applications]
 
-        def change(chosen: list[str], *flags: object) -> None:
-            for_each(chosen, lambda group: stage.operator.command("group", "change", group, *flags))
-
-        def measure(chosen: list[str], limit: int) -> None:
-            change(chosen, "--paused", "false", "--rate-limit", limit)
-            time.sleep(LIMIT_SETTLE_SECONDS)
-            began_ms = now_ms()
-            time.sleep(LIMIT_SECONDS)
-            stage.history.limits.extend(
-                Limit(one, limit, began_ms=began_ms, ended_ms=now_ms()) for one in chosen
-            )
-            change(chosen, "--paused", "true")
+        def change(*flags: object) -> None:
+            for_each(groups, lambda group: stage.operator.command("group", "change", group, *flags))
 
         with stage.traffic.stopped():
-            change(groups, "--paused", "true")
+            change("--paused", "true")
             try:
                 backlog = 2 * (LIMIT_SETTLE_SECONDS + LIMIT_SECONDS) * sum(self.limits)
                 stage.traffic.send_burst(backlog // len(groups))
                 time.sleep(FAILURE_MS / 1000)
                 for limit in self.limits:
-                    together = max(1, MACHINE_RATE // limit)
-                    for first in range(0, len(groups), together):
-                        measure(groups[first : first + together], limit)
+                    change("--paused", "false", "--rate-limit", limit)
+                    time.sleep(LIMIT_SETTLE_SECONDS)
+                    began_ms = now_ms()
+                    time.sleep(LIMIT_SECONDS)
+                    for group in groups:
+                        stage.history.limits.append(Limit(group, limit, began_ms=began_ms, ended_ms=now_ms()))
             finally:
-                change(groups, "--paused", "false", "--rate-limit", 0)
+                change("--paused", "false", "--rate-limit", 0)
