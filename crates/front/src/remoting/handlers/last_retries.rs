@@ -37,7 +37,7 @@ enum Treatment {
     DeadLetter,
 }
 
-/// What decides whether a client would throw a message away.
+/// A client throws a message away for its count of retries and its age.
 #[derive(Clone, Copy)]
 struct Discarding {
     /// `None` if the client has not told its limit of retries, which may then be 0.
