@@ -305,8 +305,8 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn every_ignored_test_is_run_by_a_command_or_is_a_tool() {
-    // `scripts/check/upgrade` runs the tests with the first reason. The others write files, or take their input from a variable.
-    let reasons = ["needs a released binary", "writes ", "replaces ", "runs ", "a measurement"];
+    // These write files, take their input from a variable, or only measure.
+    let tools = ["fn write_the_", "fn fresh_sequences_", "fn one_sequence(", "fn measure_"];
     let workspace = workspace_dir();
     let folders = ["client", "cluster-tests", "crates", "raft", "src", "store"];
     for file in folders.iter().flat_map(|folder| rust_files(&workspace.join(folder))) {
@@ -314,9 +314,15 @@ fn every_ignored_test_is_run_by_a_command_or_is_a_tool() {
             .iter()
             .any(|folder| file.starts_with(workspace.join(folder)));
         let source = std::fs::read_to_string(&file).expect("a file of the workspace");
-        for attribute in source.lines().filter_map(|line| line.trim().strip_prefix("#[ignore")) {
+        let module = file.strip_prefix(workspace.join("cluster-tests/tests/processes")).ok();
+        for (line, test) in source.lines().zip(source.lines().skip(1)) {
+            let Some(attribute) = line.trim().strip_prefix("#[ignore") else { continue };
             let reason = attribute.trim_start_matches([' ', '=', '"']);
-            let is_known = reasons.iter().any(|known| reason.starts_with(known));
+            // `scripts/check/upgrade` selects its tests by these words.
+            let is_upgrade = module
+                .map(|module| format!("{} {test}", module.display()))
+                .is_some_and(|name| name.contains("upgrade") || name.contains("last_release"));
+            let is_known = is_upgrade || tools.iter().any(|tool| test.trim().starts_with(tool));
             let is_long = has_second_tier && reason.starts_with("second tier");
             assert!(is_known || is_long, "no command runs an ignored test of {}: {reason}", file.display());
         }
