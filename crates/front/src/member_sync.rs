@@ -43,6 +43,8 @@ const ARCHIVE_REPORTED: i32 = 100_050;
 const CHECK_RELAYED: i32 = 100_060;
 /// The field of a check, and of [`CHECK_RELAYED`], with the queue offset of the half message.
 const HALF_OFFSET_FIELD: &str = "tranStateTableOffset";
+/// The field of a member's first command with the address at which its clients reach it.
+const STORE_HOST_FIELD: &str = "storeHost";
 /// Earlier releases ignore an unknown command, but without a warning only if it names a client.
 const NO_CLIENT: [(&str, &str); 2] = [(CLIENT_CONNECTION_FIELD, "0"), (CLIENT_ADDRESS_FIELD, "0.0.0.0:0")];
 
@@ -89,7 +91,9 @@ async fn run_mux(context: &Arc<GroupContext>, member: u64) -> io::Result<()> {
     let stream = context.replica.group().open_stream(member).await?;
     let (mux, reader) = context.process.open_mux(stream);
     let _close_on_drop = CloseOnDrop(mux.clone());
-    mux.send_oneway(&Command::request(POSITIONS_ACCEPTED, NO_CLIENT.into_iter().collect()).oneway());
+    let mut greeting = Command::request(POSITIONS_ACCEPTED, NO_CLIENT.into_iter().collect()).oneway();
+    greeting.ext.set(STORE_HOST_FIELD, &context.config.store_host.to_string());
+    mux.send_oneway(&greeting);
     let announcement = Command::request(NAME_SERVER_ANNOUNCED, NO_CLIENT.into_iter().collect()).oneway();
     mux.send_oneway(&announcement.with_body(context.config.own_name_server.clone().unwrap_or_default()));
     // Publish the session before sending the existing client registrations. In the opposite order, a heartbeat that arrives
@@ -244,7 +248,10 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
             name_server::forward_registration(&context, &mux, command)
         }
         MuxEvent::Command(command) if command.code == POSITIONS_ACCEPTED => {
-            mux.output.set_accepts_positions()
+            mux.output.set_accepts_positions();
+            if let Some(host) = command.ext.get(STORE_HOST_FIELD).and_then(|host| host.parse().ok()) {
+                mux.output.store_host.get_or_init(|| host);
+            }
         }
         MuxEvent::Command(command) if command.code == NAME_SERVER_ANNOUNCED => {
             context.registration_status.of_members.send_modify(|all| {

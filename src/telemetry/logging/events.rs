@@ -59,6 +59,7 @@ pub(super) static EVENTS: &[OperatorEvent] = &[
     ),
     event("subscription-conflict", "give all consumers of the consumer group the same subscriptions"),
     event("client-refused", "correct the client as this line says"),
+    event("outdated-client", "upgrade the client, or let its listener retry instead of failing a message"),
     event(
         "transaction-discarded",
         "find out why the producers do not answer transaction checks, and send the message again if needed",

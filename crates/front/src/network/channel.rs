@@ -29,7 +29,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use raftmq_access::Grants;
-use raftmq_world::hash::HashSet;
 use raftmq_world::{CrashPolicy, PreservedConnection, WriteHalf};
 use tokio::sync::Notify;
 
@@ -40,6 +39,7 @@ use crate::limits::{
 use crate::network::calls::PendingCalls;
 use crate::network::gauge::Gauge;
 use crate::network::output_buffer::{OutputBuffer, Sink};
+use crate::network::resumed_queues::ResumedQueues;
 use crate::network::shares::{Account, Budget, Claim};
 
 /// A client's connection with its output, its limits and its open requests.
@@ -84,8 +84,11 @@ pub(crate) struct Channel<S: Sink = WriteHalf> {
     charged_output: AtomicU64,
     /// The channel keeps the limits that the client has reported, so that a pop need not ask again.
     pub(crate) retry_limits: Mutex<Vec<RetryLimit>>,
-    /// Hashes of the queues that an old C++ consumer has pulled from their stored offsets.
-    pub(crate) resumed_queues: Mutex<HashSet<u64>>,
+    pub(crate) resumed_queues: Mutex<ResumedQueues>,
+    /// True if an old C++ consumer sends messages back over this connection.
+    pub(crate) carries_send_backs: AtomicBool,
+    /// If the peer is a member, this is the address at which its clients reach it.
+    pub(crate) store_host: OnceLock<SocketAddr>,
 }
 
 /// The number of retries after which a client gives up the messages of a consumer group.
@@ -150,6 +153,8 @@ impl<S: Sink> Channel<S> {
             charged_output: AtomicU64::new(0),
             retry_limits: Mutex::default(),
             resumed_queues: Mutex::default(),
+            carries_send_backs: AtomicBool::new(false),
+            store_host: OnceLock::new(),
         }
     }
 
@@ -170,6 +175,11 @@ impl<S: Sink> Channel<S> {
 
     pub(crate) fn set_carrier(&self, carrier: Arc<Channel>) {
         self.carrier.get_or_init(|| carrier);
+    }
+
+    /// Returns the store host of the member that forwards this client's requests, if it has told one.
+    pub(crate) fn forwarding_host(&self) -> Option<SocketAddr> {
+        self.carrier.get()?.store_host.get().copied()
     }
 
     pub(crate) fn accepts_positions(&self) -> bool {

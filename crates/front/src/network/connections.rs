@@ -1,11 +1,12 @@
 //! The table of open client connections of the broker that serves one Raft group.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use raftmq_broker::clients::accepting_broker;
-use raftmq_world::hash::HashMap;
+use raftmq_world::hash::{HashMap, HashSet};
 
 use crate::network::channel::Channel;
 
@@ -46,9 +47,16 @@ impl Connections {
         is_known
     }
 
-    /// Closes connections that have received nothing since `since_ms`.
+    /// Closes connections that have received nothing since `since_ms`. One for the send-backs of an old C++ consumer stays while
+    /// its host is active, because that consumer would get messages twice.
     pub(crate) fn close_idle(&self, since_ms: u64) {
-        for channel in self.all().iter().filter(|channel| channel.last_activity_ms() < since_ms) {
+        let (mut idle, active): (Vec<_>, Vec<_>) =
+            self.all().into_iter().partition(|channel| channel.last_activity_ms() < since_ms);
+        let hosts: HashSet<_> = active.iter().map(|channel| channel.peer.ip()).collect();
+        idle.retain(|own| {
+            !(own.carries_send_backs.load(Ordering::Relaxed) && hosts.contains(&own.peer.ip()))
+        });
+        for channel in idle {
             tracing::debug!(peer = %channel.peer, "closing an idle connection");
             channel.close();
         }
@@ -75,6 +83,10 @@ impl Connections {
     /// Returns the number of connections with unanswered requests or buffered output.
     pub(crate) fn count_with_open_work(&self) -> usize {
         self.all().iter().filter(|channel| channel.has_open_work()).count()
+    }
+
+    pub(crate) fn of_host(&self, host: IpAddr) -> Vec<Arc<Channel>> {
+        self.channels.lock().values().filter(|channel| channel.peer.ip() == host).cloned().collect()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Channel>> {

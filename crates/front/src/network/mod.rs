@@ -13,6 +13,7 @@
 //! | `output_buffer` | output of one connection that its socket has not taken yet |
 //! | `grpc_outlet`, `login_pauses` | output and failed logins of each user on a gRPC connection |
 //! | `pieces` | answers whose large messages stay in the log |
+//! | `resumed_queues` | the queues in which the position of an old C++ consumer is believed |
 //! | `shares` | the budgets of the process, and each holder's part of them |
 
 pub(crate) mod buffers;
@@ -32,4 +33,5 @@ pub(crate) mod mux_sessions;
 pub(crate) mod output_buffer;
 pub(crate) mod pieces;
 pub(crate) mod receive_history;
+pub(crate) mod resumed_queues;
 pub(crate) mod shares;

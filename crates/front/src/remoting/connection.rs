@@ -28,7 +28,7 @@ use crate::network::mux::MuxSession;
 use crate::network::mux_sessions::{MISSED_MS_FIELD, REPLIES_MISSED};
 use crate::network::shares::{Budget, Claim, Holder, ShareExceeded};
 use crate::remoting::forwarding::{RequestForwarder, forward_alone};
-use crate::remoting::hand_backs::{self, Keeper};
+use crate::remoting::hand_backs::{self, Keeper, SendBackWatch};
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::request_dispatcher::RequestDispatcher;
 use crate::remoting::request_journal::RequestJournal;
@@ -84,6 +84,7 @@ pub(crate) fn spawn_connection(
         channel,
         forwarder: None,
         held_requests: None,
+        send_backs: SendBackWatch::default(),
         is_new: inherited.is_none(),
         other_protocol: None,
         journal: None,
@@ -106,6 +107,7 @@ struct Connection {
     forwarder: Option<RequestForwarder>,
     /// Executes or forwards the requests that must not be refused; see [`hand_backs`]. Created for the first of them.
     held_requests: Option<Box<RequestForwarder>>,
+    send_backs: SendBackWatch,
     /// True until the first request has arrived.
     is_new: bool,
     /// Set if the client does not speak the remoting protocol.
@@ -134,6 +136,7 @@ impl Connection {
         self.input_claim = None;
         self.forwarder = None;
         self.held_requests = None;
+        self.send_backs.end(&self.context, &self.channel);
         self.context.close_channel(&self.channel);
         self.context.charge_output(&self.channel);
         if let Err(error) = writing.await {
@@ -280,6 +283,7 @@ impl Connection {
                 self.channel.calls.complete(command);
                 continue;
             }
+            self.send_backs.observe(&self.context, &self.channel, &command);
             if hand_backs::is_held(&self.channel, &command) {
                 self.hold(&command);
                 continue;

@@ -4,6 +4,9 @@
 //! a temporary refusal. Its [`Keeper`] decides for how long. Only the member to which the client is connected holds a request, and
 //! a leader tells that member about every refusal. `docs/internals/hand-backs.md` says what each official client does.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
 use raftmq_broker::clients::accepting_broker;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::{request, response};
@@ -66,6 +69,46 @@ impl Keeper {
             ),
         }
     }
+}
+
+/// Watches a connection over which an old C++ consumer sends messages back but does not pull, as when its route has a host name.
+/// The client drops send-backs while such a connection opens and when it breaks, so it has to go back at both times.
+#[derive(Default)]
+pub(super) struct SendBackWatch {
+    /// The consumer groups that have sent messages back, each with true if it pulls over another connection.
+    groups: BTreeMap<String, bool>,
+}
+
+impl SendBackWatch {
+    pub(super) fn observe(&mut self, context: &GroupContext, channel: &Channel, command: &Command) {
+        if Keeper::of(command) == Some(Keeper::Broker)
+            && let Some(group) = command.ext.get("group")
+            && !self.groups.contains_key(&*group)
+            && context.state.groups.has(&group)
+        {
+            channel.carries_send_backs.store(true, Ordering::Relaxed);
+            self.groups.insert(group.to_string(), rewind_if_pulling_elsewhere(context, channel, &group));
+        }
+    }
+
+    pub(super) fn end(&self, context: &GroupContext, channel: &Channel) {
+        for (group, _) in self.groups.iter().filter(|(_, pulls_elsewhere)| **pulls_elsewhere) {
+            rewind_if_pulling_elsewhere(context, channel, group);
+        }
+    }
+}
+
+/// Returns true unless the consumer group pulls over this connection. A send-back names no client, so all consumers of the
+/// consumer group on that host then go back.
+fn rewind_if_pulling_elsewhere(context: &GroupContext, channel: &Channel, group: &str) -> bool {
+    let of_host = context.connections.of_host(channel.peer.ip());
+    // A member forwards the pulls and the send-backs of one connection over two streams.
+    if of_host.iter().any(|other| other.peer == channel.peer && other.resumed_queues.lock().has_group(group))
+    {
+        return false;
+    }
+    of_host.iter().for_each(|other| other.resumed_queues.lock().doubt(group, context.process.uptime_ms()));
+    true
 }
 
 /// Returns true if this member holds the request, so that only its forwarding queue may refuse it.

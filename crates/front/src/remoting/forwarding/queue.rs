@@ -152,22 +152,13 @@ impl ForwardQueue {
         if let Some(keeper) = reply_to.keeper {
             keeper.log_failure(&self.context, &self.channel, refusal);
             if keeper == Keeper::Broker {
-                self.disconnect_consumer();
+                // The consumer then goes back to its stored offsets. The caller may have locked the channel's output.
+                let channel = self.channel.clone();
+                raftmq_world::spawn(async move { channel.close() });
             }
             return false;
         }
         !reply_to.is_oneway && !refusal.is_withheld(reply_to.code)
-    }
-
-    /// Makes an old C++ consumer go back to its stored offsets. If its route spells this node's address otherwise than its
-    /// messages do, it pulls over another connection.
-    fn disconnect_consumer(&self) {
-        let own = self.channel.clone();
-        let mut channels = self.context.connections.all();
-        channels.retain(|other| other.peer.ip() == own.peer.ip());
-        channels.iter().for_each(|other| other.resumed_queues.lock().clear());
-        // The caller may have locked the channel's output.
-        raftmq_world::spawn(async move { own.close() });
     }
 
     /// Queues a held request again after the leader has refused it, or gives it up if another attempt is useless.

@@ -250,7 +250,10 @@ impl ReplyTarget {
             result.records.clear();
         }
         if self.is_old_cpp {
-            name_store_host(&mut result.records, context.config.store_host);
+            name_store_host(
+                &mut result.records,
+                channel.forwarding_host().unwrap_or(context.config.store_host),
+            );
         }
         let len = result.records.iter().map(|slice| slice.len()).sum();
         if result.records.is_empty() {

@@ -2,7 +2,8 @@
 //!
 //! Up to 1.2.4 that client goes on after a failed send-back, even one that never reached a broker. So the broker believes its
 //! position in a queue only after it has pulled from the stored offset over the same channel. A new connection and a new leader
-//! both mean a new channel. The client addresses a send-back to the store host in its message, so that has to be a running node.
+//! both mean a new channel. The client addresses a send-back to the store host in its message, so that has to be the
+//! address from which it pulls.
 
 use std::net::SocketAddr;
 
@@ -12,18 +13,16 @@ use raftmq_message::record::store_timestamp_at;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{PullHeader, pull_flag};
 use raftmq_store::LogSlice;
-use raftmq_world::hash::hash_of;
 
 use crate::group::group_context::GroupContext;
-use crate::limits::RESUMED_QUEUES_MAX;
 use crate::network::channel::Channel;
+use crate::network::resumed_queues::{Belief, QueueKey};
 use crate::remoting::hand_backs::is_old_cpp;
 
 /// The position of a consumer that may have dropped failed messages.
 pub(super) struct DoubtedPosition<'a> {
     channel: &'a Channel,
-    /// The hash of the consumer group and the queue.
-    queue: u64,
+    queue: QueueKey,
     stored: Option<u64>,
     /// `None` until the consumer has registered.
     settings: Option<ConsumeSettings>,
@@ -42,16 +41,25 @@ impl<'a> DoubtedPosition<'a> {
         if !is_old_cpp(command) {
             return None;
         }
-        let queue = hash_of((group, topic, queue_id));
+        let queue = QueueKey::new(group, topic, queue_id);
         let broker = &context.broker;
-        if channel.resumed_queues.lock().contains(&queue) {
-            return None;
+        let queue_id = queue_id.try_into().ok()?;
+        let mut stored = broker.offsets().get(group, topic, queue_id);
+        let belief = channel.resumed_queues.lock().judge(queue, stored, context.process.uptime_ms());
+        match belief {
+            Belief::Believed => return None,
+            Belief::UndoneTo(offset) if context.is_leader() => {
+                stored = Some(offset);
+                if let Err(error) = broker.commit_offset(group, topic, queue_id, offset) {
+                    tracing::debug!(group, topic, %error, "the last commits of an old C++ consumer cannot be undone");
+                }
+            }
+            Belief::Doubted | Belief::UndoneTo(_) => {}
         }
         let settings = broker.clients().consume_settings(group);
         if settings.is_some_and(|own| own.kind == ConsumeType::Actively) || broker.locks().has_locks(group) {
             return None;
         }
-        let stored = broker.offsets().get(group, topic, queue_id.try_into().ok()?);
         Some(Self { channel, queue, stored, settings })
     }
 
@@ -71,11 +79,14 @@ impl<'a> DoubtedPosition<'a> {
             // Only a push consumer that shares its queues commits with its pulls.
             Some(stored) => (pull.sys_flag & pull_flag::COMMIT_OFFSET != 0).then_some(stored),
             None => {
-                let mut resumed = self.channel.resumed_queues.lock();
-                if resumed.len() >= RESUMED_QUEUES_MAX {
-                    resumed.clear();
+                let is_first = self.channel.resumed_queues.lock().resume(self.queue);
+                if is_first && self.settings.is_none_or(|own| own.model == MessageModel::Clustering) {
+                    tracing::warn!(
+                        event = "outdated-client", client = %self.channel.peer, group = %pull.consumer_group,
+                        "a push consumer of the C++ client up to 1.2.4, or of the Python package rocketmq, can drop failed \
+                         messages without telling any broker: upgrade the client"
+                    );
                 }
-                resumed.insert(self.queue);
                 None
             }
         }

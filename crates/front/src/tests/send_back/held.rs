@@ -364,7 +364,7 @@ async fn failed_message_of_old_cpp_client_is_in_the_log_although_the_disk_is_ful
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_cpp_consumer_gets_a_start_to_go_back_to_and_the_present_leader_as_its_store_host() {
+async fn old_cpp_consumer_gets_a_start_to_go_back_to_and_the_member_from_which_it_pulls_as_its_store_host() {
     let cluster = TestCluster::start().await;
     let mut producer = cluster.client(cluster.leader().await).await;
     producer.call_ok(send("T", "x")).await;
@@ -376,15 +376,46 @@ async fn old_cpp_consumer_gets_a_start_to_go_back_to_and_the_present_leader_as_i
     let registration = heartbeat("c", consumer(CONSUMER_GROUP, &[("T", "*", 1)]));
     assert_eq!(client.call_for_code(registration).await, response::SUCCESS);
 
-    let mut through_follower = cluster.client((at + 1) % 3).await;
-    for (version, expected) in [(333, [false, true]), (63, [true, true])] {
-        assert_eq!(context.broker.offsets().get(CONSUMER_GROUP, "T", 0), None);
-        let answer = through_follower.call_ok(from_cpp(version, pull("T", 0, 0, "*"))).await;
-        let records = RecordIter::new(&answer.body).map(Result::unwrap);
-        let are_own: Vec<_> =
-            records.map(|record| record.store_host() == context.config.store_host).collect();
-        assert_eq!(are_own, expected);
+    let store_hosts = async |member: usize, version: i32| {
+        let answer = cluster.client(member).await.call_ok(from_cpp(version, pull("T", 0, 0, "*"))).await;
+        RecordIter::new(&answer.body).map(|record| record.unwrap().store_host()).collect::<Vec<_>>()
+    };
+    let stored = store_hosts((at + 1) % 3, 333).await;
+    assert!(stored[0] != stored[1] && stored[1] == context.config.store_host, "{stored:?}");
+    assert_eq!(context.broker.offsets().get(CONSUMER_GROUP, "T", 0), None);
+    for (member, (broker, _)) in cluster.members.iter().enumerate() {
+        assert_eq!(store_hosts(member, 63).await, [broker.context.config.store_host; 2]);
     }
     assert_eq!(context.broker.offsets().get(CONSUMER_GROUP, "T", 0), Some(0));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_goes_back_when_a_second_connection_for_its_send_backs_begins_or_ends() {
+    let cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let leader = &cluster.members[at].0;
+    let request = from_cpp(63, store_first_retry(leader).await);
+    for member in [at, (at + 1) % 3] {
+        let mut pulling = cluster.client(member).await;
+        let began_ms = leader.context.process.uptime_ms();
+        assert_eq!(pull_and_commit(&mut pulling, 63, 0).await, (response::SUCCESS, 1));
+        pulling.call_ok(request.clone()).await;
+        assert_eq!(pull_and_commit(&mut pulling, 63, 1).await, (response::PULL_NOT_FOUND, 1));
+
+        let mut second = cluster.client(member).await;
+        second.call_ok(request.clone()).await;
+        // On a stalled machine, the commit above is too old to be undone.
+        if leader.context.process.uptime_ms() > began_ms + 4000 {
+            commit_as_old_cpp(&mut pulling, "0").await;
+        }
+        assert_eq!(pull_and_commit(&mut pulling, 63, 1).await, (response::PULL_RETRY_IMMEDIATELY, 0));
+        assert_eq!(pull_and_commit(&mut pulling, 63, 0).await, (response::SUCCESS, 1));
+
+        let peer = second.stream.local_addr().unwrap();
+        drop(second);
+        wait_until(|| leader.context.connections.all().iter().all(|channel| channel.peer != peer)).await;
+        assert_eq!(pull_and_commit(&mut pulling, 63, 1).await, (response::PULL_RETRY_IMMEDIATELY, 0));
+    }
     cluster.stop().await;
 }
