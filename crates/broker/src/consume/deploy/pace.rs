@@ -15,6 +15,8 @@ use tokio::time::Instant;
 const BURST_TIME_MIN: Duration = Duration::from_millis(300);
 /// A consumer that works on a whole batch asks seldom, so the time of one batch is kept too, up to this time.
 const BURST_TIME_MAX: Duration = Duration::from_secs(2);
+/// Consumers that are known to work for longer keep the time of their work, up to this time.
+const WORK_TIME_MAX: Duration = Duration::from_secs(60);
 /// The usual size of a batch.
 const BATCH_MESSAGES: usize = 32;
 /// One delivery has the messages of the unused time and of at most this much more, but at least one message.
@@ -25,8 +27,10 @@ const TURN_TIME: Duration = Duration::from_secs(2);
 const BOOKED_TIME_MAX: Duration = Duration::from_secs(30);
 /// The demand of a consumer group is that of about this time.
 const DEMAND_TIME: Duration = Duration::from_secs(1);
-/// A consumer group that has not read for this long is forgotten.
+/// A consumer group that has not read for this long has no demand.
 const IDLE_TIME: Duration = Duration::from_secs(60);
+/// After this long it is forgotten with its unused time, which a consumer needs when it returns from a slow batch.
+const REMEMBERED_TIME: Duration = Duration::from_secs(3600);
 
 /// The demand of a consumer group at one broker group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -51,6 +55,49 @@ impl Demand {
     }
 }
 
+/// Learns how long consumers work on their batches. Consumers that stay away although the limit has withheld messages from them
+/// are working. That has to happen twice in a row, so that neither an idle time nor a restart is followed by a burst.
+struct WorkTime {
+    learned: Duration,
+    /// The last absence that began with withheld messages.
+    last_absence: Duration,
+    returned_at: Instant,
+    /// The time from which the consumers could have asked again.
+    free_at: Instant,
+    has_withheld: bool,
+}
+
+impl WorkTime {
+    fn new(now: Instant) -> Self {
+        Self {
+            learned: Duration::ZERO,
+            last_absence: Duration::ZERO,
+            returned_at: now,
+            free_at: now,
+            has_withheld: false,
+        }
+    }
+
+    /// Notes a request, and returns for how long unused time is kept, which is at least `usual`.
+    fn kept_time(&mut self, usual: Duration, now: Instant) -> Duration {
+        let absence = now.saturating_duration_since(self.free_at).min(WORK_TIME_MAX);
+        if absence > usual {
+            let work = if self.has_withheld { absence } else { Duration::ZERO };
+            self.learned = self.learned.max(work.min(self.last_absence));
+            self.last_absence = work;
+            self.returned_at = now;
+        } else if now - self.returned_at > self.learned.max(self.last_absence) {
+            *self = Self::new(now);
+        }
+        self.learned.max(usual)
+    }
+
+    fn note_answer(&mut self, wanted: usize, answer: Result<usize, Duration>, now: Instant) {
+        self.has_withheld = answer != Ok(wanted);
+        self.free_at = now + answer.err().unwrap_or_default();
+    }
+}
+
 struct Schedule {
     limit: u64,
     share: Option<f64>,
@@ -61,6 +108,7 @@ struct Schedule {
     delivered: f64,
     counted_at: Instant,
     held_at: Option<Instant>,
+    work_time: WorkTime,
 }
 
 impl Schedule {
@@ -73,7 +121,12 @@ impl Schedule {
             delivered: 0.0,
             counted_at: now,
             held_at: None,
+            work_time: WorkTime::new(now),
         }
+    }
+
+    fn is_idle(&self, now: Instant) -> bool {
+        now >= self.booked_until.max(self.counted_at) + IDLE_TIME
     }
 
     fn delivered_at(&self, now: Instant) -> f64 {
@@ -81,13 +134,14 @@ impl Schedule {
     }
 
     fn admit(&mut self, queue: u64, wanted: usize, rate: f64, now: Instant) -> Result<usize, Duration> {
+        let batch_time = Duration::try_from_secs_f64(wanted.max(BATCH_MESSAGES) as f64 / rate);
+        let usual = batch_time.unwrap_or(Duration::MAX).clamp(BURST_TIME_MIN, BURST_TIME_MAX);
+        let kept = self.work_time.kept_time(usual, now);
         let turn = self.turns.remove(&queue).filter(|(begin, _)| now < *begin + TURN_TIME);
         let (begin, count) = match turn {
             Some(turn) => turn,
             None if self.booked_until > now + BOOKED_TIME_MAX => return Err(BOOKED_TIME_MAX),
             None => {
-                let batch_time = Duration::try_from_secs_f64(wanted.max(BATCH_MESSAGES) as f64 / rate);
-                let kept = batch_time.unwrap_or(Duration::MAX).clamp(BURST_TIME_MIN, BURST_TIME_MAX);
                 let begin = self.booked_until.max(now.checked_sub(kept).unwrap_or(now));
                 let time = now.saturating_duration_since(begin) + DELIVERY_TIME_MAX;
                 let count = wanted.min((rate * time.as_secs_f64()) as usize).max(1);
@@ -141,22 +195,26 @@ impl Pace {
             *schedule = Schedule { share: schedule.share, ..Schedule::new(limit, now) };
         }
         let rate = limit as f64 * schedule.share.unwrap_or(*equal_share);
-        schedule.admit(hash_of(queue), wanted, rate, now)
+        let answer = schedule.admit(hash_of(queue), wanted, rate, now);
+        schedule.work_time.note_answer(wanted, answer, now);
+        answer
     }
 
-    /// Returns the demand of each consumer group that has read recently, and forgets the others.
+    /// Returns the demand of each consumer group that has read recently.
     pub fn demands(&self) -> BTreeMap<String, Demand> {
         let now = Instant::now();
         let by_group = &mut self.0.lock().by_group;
         by_group.retain(|_, schedule| {
             schedule.turns.retain(|_, (begin, _)| now < *begin + TURN_TIME);
-            now < schedule.booked_until + IDLE_TIME
+            schedule.share = schedule.share.filter(|_| !schedule.is_idle(now));
+            now < schedule.booked_until + REMEMBERED_TIME
         });
         let demand = |schedule: &Schedule| Demand {
             used: schedule.delivered_at(now) / DEMAND_TIME.as_secs_f64() / schedule.limit as f64,
             is_held: schedule.held_at.is_some_and(|held_at| now < held_at + DEMAND_TIME),
         };
-        by_group.iter().map(|(group, schedule)| (group.clone(), demand(schedule))).collect()
+        let active = by_group.iter().filter(|(_, schedule)| !schedule.is_idle(now));
+        active.map(|(group, schedule)| (group.clone(), demand(schedule))).collect()
     }
 
     /// Divides the limits of consumer groups equally among this many broker groups, until their demands are known.
@@ -213,6 +271,47 @@ mod tests {
         for _ in 0..5 {
             tokio::time::advance(Duration::from_millis(2200)).await;
             assert_eq!(pace.admit("G", 20, ("T", 0), 32), Ok(32));
+        }
+    }
+
+    /// Waits for a batch of up to `wanted` messages, and returns its size.
+    async fn take(pace: &Pace, limit: u64, queue_id: u32, wanted: usize) -> usize {
+        loop {
+            match pace.admit("G", limit, ("T", queue_id), wanted) {
+                Ok(count) => return count,
+                Err(wait) => tokio::time::advance(wait).await,
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_consumers_below_the_limit_get_whole_batches_from_their_third_round_on() {
+        for (limit, consumers, work_seconds) in
+            [(5, 1, 8), (1, 1, 40), (100, 2, 600), (20, 4, 8), (100, 8, 5)]
+        {
+            let pace = Pace::default();
+            for round in 0..8 {
+                for queue_id in 0..consumers {
+                    let count = take(&pace, limit, queue_id, 32).await;
+                    assert!(round < 2 || count == 32, "{count} in round {round} at the limit {limit}");
+                }
+                tokio::time::advance(Duration::from_secs(work_seconds)).await;
+                pace.demands();
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_idle_times_nor_a_restart_allow_a_larger_burst() {
+        let pace = Pace::default();
+        for left_at_pause in [0, 0, 0, 15, 0] {
+            let mut backlog = 32;
+            while backlog > left_at_pause {
+                let count = take(&pace, 5, 0, backlog).await;
+                assert!(count <= 10, "{count} messages at once");
+                backlog -= count;
+            }
+            tokio::time::advance(Duration::from_secs(30)).await;
         }
     }
 
