@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Child;
@@ -644,6 +644,38 @@ fn retirement_waits_for_lite_topics_whose_clients_are_offline() {
     cluster.succeed(1, "topic delete Chats --broker broker-b --yes");
     assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
     assert_eq!(cluster.json(1, "topic show Chats")["message_type"], "LITE");
+}
+
+#[test]
+fn retirement_copies_the_dead_letters_of_a_topic_that_was_deleted_since_a_cancelled_one() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    let store_dead_letter = || {
+        cluster.succeed(1, "topic create %DLQ%billing --broker broker-b --queues 1");
+        cluster.succeed(1, "send %DLQ%billing failed");
+    };
+    cluster.succeed(1, "cluster add-broker broker-b --yes");
+    cluster.succeed(1, "group create billing");
+    store_dead_letter();
+    // This is what a handover leaves behind if it is cancelled after its first copy.
+    let copied =
+        json!({ "ConfirmCargo": { "Copied": { "topic": "%DLQ%billing", "queue_id": 0, "next_offset": 1 } } });
+    let action = encode_request(
+        request::ADMIN_ACTION,
+        &json!({ "operation": "HandOver" }),
+        copied.to_string().as_bytes(),
+    );
+    wait_until("the progress", || {
+        let mut connection = TcpStream::connect(cluster.client_address(1, 10_921)).unwrap();
+        connection.write_all(&action).unwrap();
+        let mut answer = [0; 1024];
+        let length = connection.read(&mut answer).unwrap();
+        String::from_utf8_lossy(&answer[..length]).contains("\"Ok\"")
+    });
+    cluster.succeed(1, "topic delete %DLQ%billing --yes");
+    store_dead_letter();
+    cluster.succeed(1, "cluster retire-broker broker-b --yes");
+    wait_until("the copy", || cluster.json(1, "dlq list billing")["items"][0]["broker"] == "broker-a");
 }
 
 #[test]

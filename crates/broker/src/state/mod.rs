@@ -270,6 +270,13 @@ impl State {
         }
     }
 
+    /// Returns the name under which a [`Handover`] records its progress in a topic. The offsets of a topic begin again after its
+    /// deletion, so the progress of an earlier, cancelled handover must not apply to it.
+    pub fn handover_name(&self, topic: &str) -> String {
+        let generation = self.removals.recent.generation(topic);
+        generation.map_or_else(|| topic.to_owned(), |generation| format!("{topic}#{generation}"))
+    }
+
     /// Returns the number of entries in [`RecentDeletions`].
     pub(crate) fn recent_deletion_count(&self) -> usize {
         self.removals.recent.count()

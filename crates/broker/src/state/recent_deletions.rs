@@ -265,6 +265,11 @@ impl RecentDeletions {
         })
     }
 
+    /// Returns the number of the last deletion of a topic.
+    pub(super) fn generation(&self, topic: &str) -> Option<u64> {
+        self.read(topic, |deletion| Some(deletion.generation))
+    }
+
     fn read<T>(&self, name: &str, read: impl Fn(&Deletion) -> Option<T>) -> Option<T> {
         let known = self.has_any.load(Ordering::Acquire).then(|| self.known.read())?;
         read(known.content_for(name).get(name)?)

@@ -313,6 +313,7 @@ pub(crate) struct EraQuery {
 pub(crate) struct Cargo {
     /// The id of the retiring broker group.
     pub(crate) group_id: String,
+    /// The name under which both sides record their progress in the topic.
     pub(crate) topic: String,
     pub(crate) queue_id: u32,
     pub(crate) next_offset: u64,

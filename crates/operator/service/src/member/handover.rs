@@ -165,9 +165,10 @@ impl LocalMember {
         let delayed = topics.iter().filter(|topic| is_delayed(&topic.name));
         // Delayed messages go first, because they may be due.
         for topic in delayed.chain(topics.iter().filter(|topic| topic.name.starts_with(DLQ_PREFIX))) {
+            let name = self.state().handover_name(&topic.name);
             for queue_id in 0..topic.queues() {
                 let end = self.broker().queues().offset_bounds(&topic.name, queue_id).1;
-                let offsets = self.state().handover.next_offset(&topic.name, queue_id)..end;
+                let offsets = self.state().handover.next_offset(&name, queue_id)..end;
                 if offsets.is_empty() {
                     continue;
                 }
@@ -178,7 +179,7 @@ impl LocalMember {
                 let definitions = self.definitions_for(&items);
                 return Ok(Some(Cargo {
                     group_id: self.status().group_id.unwrap_or_default(),
-                    topic: topic.name.clone(),
+                    topic: name,
                     queue_id,
                     next_offset,
                     items,
