@@ -300,6 +300,21 @@ tests:
               summary: "The topics of a are at 80% of their limit"
               runbook: docs/operate/monitoring.md#table-limit
 
+  - name: budget is reported when it stays at 80 % of its limit
+    interval: 1m
+    input_series:
+      - {series: 'raftmq_budget_used{job="raftmq", instance="n1", budget="held_pulls"}', values: '99x4 79x9 80x14'}
+      - {series: 'raftmq_budget_limit{job="raftmq", instance="n1", budget="held_pulls"}', values: '100x29'}
+    alert_rule_test:
+      - {alertname: RaftMQBudgetNearLimit, eval_time: 14m, exp_alerts: []}
+      - alertname: RaftMQBudgetNearLimit
+        eval_time: 27m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftmq, instance: n1, budget: held_pulls}
+            exp_annotations:
+              summary: "The clients of n1 use 80% of its held_pulls"
+              runbook: docs/operate/monitoring.md#budgets-near-their-limits
+
   - name: lasting refusals are reported by their cause, and those of an election are not
     interval: 1m
     input_series:

@@ -198,6 +198,13 @@ groups:
 
   - name: raftmq-clients
     rules:
+      - alert: RaftMQBudgetNearLimit
+        expr: raftmq_budget_used / (raftmq_budget_limit > 0) >= 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clients of {{ $labels.instance }} use {{ $value | humanizePercentage }} of its {{ $labels.budget }}"
+          runbook: docs/operate/monitoring.md#budgets-near-their-limits
       # The refusals of one election leave the window before the alert fires.
       - alert: RaftMQSendsRefused
         expr: |

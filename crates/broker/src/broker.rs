@@ -110,7 +110,7 @@ pub struct Broker<C: Connection> {
     consume_progress: ConsumeProgress<C>,
     clients: Arc<ClientRegistry<C>>,
     group_cleaner: GroupCleaner<C>,
-    table_usage: TableUsageMonitor,
+    table_usage: TableUsageMonitor<C>,
     threads: Arc<dyn Threads>,
     role: watch::Receiver<RoleState>,
 }
@@ -165,6 +165,7 @@ impl<C: Connection> Broker<C> {
             replica.clone(),
             dynamic_config.clone(),
             half_message_limit.clone(),
+            clients.clone(),
             &limits,
         );
         let member = replica.group().clone();

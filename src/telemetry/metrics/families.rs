@@ -184,7 +184,7 @@ pub(super) static FAMILIES: &[Family] = &[
         "Size of each table, in entries or in the unit that the label names",
         |m, out| m.broker.tables.iter().try_for_each(|table| out.number(&[table.label], table.count as u64))),
     member(("raftmq_table_entries_limit", Gauge, &["table"]),
-        "Limit of each table, in the same unit as its size. Tables that never refuse an entry are left out",
+        "Limit of each table, in the same unit as its size. Tables that drop their oldest entries are left out",
         |m, out| m.broker.tables.iter().filter_map(|table| Some((table.label, table.limit?)))
             .try_for_each(|(label, limit)| out.number(&[label], limit as u64))),
     member(("raftmq_lite_topics", Gauge, &["topic"]), "Number of lite topics in each parent topic. Topics without lite topics are left out",

@@ -38,5 +38,6 @@ pub use data::{
 };
 pub use members::{accepting_broker, remote_connection_id};
 pub use queries::{ClientRegistration, ConsumerGroupInfo, ListedClient};
+pub(crate) use registry::ClientCounts;
 pub use registry::{ClientRegistry, HeartbeatEffect};
 pub use subscriptions::{CompiledSubscription, MemberSubscriptions, Subscriptions};

@@ -20,6 +20,15 @@ pub struct ClientRegistry<C: Connection> {
     subscription_bytes_max: usize,
 }
 
+/// The amounts that [`Limits`] bounds.
+#[derive(Default)]
+pub(crate) struct ClientCounts {
+    pub(crate) producer_groups: usize,
+    pub(crate) consumer_groups: usize,
+    pub(crate) memberships: usize,
+    pub(crate) subscription_bytes: usize,
+}
+
 /// The effect of a consumer's heartbeat on its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeartbeatEffect {
@@ -38,6 +47,16 @@ impl<C: Connection> ClientRegistry<C> {
             memberships_max: limits.memberships,
             memberships_per_connection_max: limits.memberships_per_connection,
             subscription_bytes_max: limits.subscription_bytes,
+        }
+    }
+
+    pub(crate) fn counts(&self) -> ClientCounts {
+        let tables = self.tables.lock();
+        ClientCounts {
+            producer_groups: tables.producers.len(),
+            consumer_groups: tables.consumers.len(),
+            memberships: tables.memberships.total,
+            subscription_bytes: tables.subscription_bytes.total,
         }
     }
 

@@ -124,7 +124,7 @@ impl<C: Connection> Roster<'_, C> {
         }
     }
 
-    /// Notes the consumers that have stopped. Removes those that stopped long ago, and those of deleted consumer groups.
+    /// Notes the consumers that have stopped. Removes those that stopped long ago, and those of deleted consumer groups and topics.
     pub(crate) async fn review(&self, leadership: &Leadership) -> Result<(), Error> {
         let state = self.replica.state();
         let now_ms = self.replica.group().clock().now_ms();
@@ -134,7 +134,10 @@ impl<C: Connection> Roster<'_, C> {
             // The entry that a consumer with assigned queues has for a topic goes with the consumer's main entry.
             let main = state.broadcasters.get(&known.key().assigning_name());
             let stopped_ms = main.map_or(known.stopped_ms, |main| main.stopped_ms);
-            if !state.groups.has(known.key().group) || stopped_ms.is_some_and(is_old) {
+            // An adopted consumer can be entered just before its topic, so this waits for the second review.
+            let has_lost_topic = known.stopped_ms.is_some()
+                && known.key().topic.is_some_and(|topic| self.replica.topic_or_light_queue(topic).is_err());
+            if !state.groups.has(known.key().group) || has_lost_topic || stopped_ms.is_some_and(is_old) {
                 return Some(NamedCommand::Delete { name: known.name });
             }
             known

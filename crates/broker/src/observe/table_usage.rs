@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use raftmq_access::{RULES_MAX, USERS_MAX};
 use raftmq_message::kv::KvLimits;
+use raftmq_raft::CHANGE_BYTES_MAX;
 
+use crate::clients::{ClientCounts, ClientRegistry, Connection};
 use crate::leader::{LeaderTask, Leadership};
 use crate::limits::{
     BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, IN_FLIGHT_MESSAGES_MAX, LEVEL_RECALLS_MAX,
@@ -30,14 +32,14 @@ pub struct TableUsage {
     /// The warning's name for the items that `count` counts, such as "topics".
     what: &'static str,
     pub count: usize,
-    /// The count at which the broker refuses more entries. It is `None` if the table never refuses any.
+    /// It is `None` if the table drops its oldest entries, and so may stay full.
     pub limit: Option<usize>,
     /// The part of the warning that tells operators how to avoid reaching the limit.
     remedy: &'static str,
 }
 
 impl TableUsage {
-    const fn without_limit(label: &'static str, count: usize) -> Self {
+    const fn dropping_oldest(label: &'static str, count: usize) -> Self {
         Self { label, what: label, count, limit: None, remedy: "" }
     }
 
@@ -48,15 +50,16 @@ impl TableUsage {
     }
 }
 
-/// Checks the sizes of the replicated tables while this member is the leader.
-pub(crate) struct TableUsageMonitor {
+/// Checks the sizes of the tables while this member is the leader.
+pub(crate) struct TableUsageMonitor<C: Connection> {
     replica: Arc<Replica>,
     dynamic_config: Arc<DynamicConfigStore>,
     half_messages: Arc<HalfMessageLimit>,
-    locks_max: usize,
+    clients: Arc<ClientRegistry<C>>,
+    limits: Limits,
 }
 
-impl LeaderTask for TableUsageMonitor {
+impl<C: Connection> LeaderTask for TableUsageMonitor<C> {
     /// Warns once in a term about each nearly full table, and again only if its usage has dropped
     /// below the threshold in between.
     async fn lead(&self, leadership: Leadership) {
@@ -77,30 +80,39 @@ impl LeaderTask for TableUsageMonitor {
     }
 }
 
-impl TableUsageMonitor {
+impl<C: Connection> TableUsageMonitor<C> {
     pub(crate) fn new(
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
         half_messages: Arc<HalfMessageLimit>,
+        clients: Arc<ClientRegistry<C>>,
         limits: &Limits,
     ) -> Self {
-        Self { replica, dynamic_config, half_messages, locks_max: limits.queue_locks }
+        Self { replica, dynamic_config, half_messages, clients, limits: limits.clone() }
     }
 
     pub(crate) fn usages(&self) -> Vec<TableUsage> {
         let limits = self.dynamic_config.current().tables;
-        let child_totals = self.replica.store().children().totals();
-        measure(self.replica.state(), limits, self.locks_max, child_totals, &self.half_messages)
+        let (children, child_name_bytes) = self.replica.store().children().totals();
+        let counts = OtherCounts { children, child_name_bytes, clients: self.clients.counts() };
+        measure(self.replica.state(), limits, &self.limits, &counts, &self.half_messages)
     }
 }
 
-/// Returns the usage of all tables that can grow. A table that drops its oldest entries has no limit here, because it may
-/// stay full.
+/// The sizes of the tables that are no part of [`State`].
+#[derive(Default)]
+struct OtherCounts {
+    children: usize,
+    child_name_bytes: usize,
+    clients: ClientCounts,
+}
+
+/// Returns the usage of all tables that can grow.
 fn measure(
     state: &State,
     limits: TableLimits,
-    locks_max: usize,
-    (children, name_bytes): (usize, usize),
+    of_machine: &Limits,
+    counts: &OtherCounts,
     half_messages: &HalfMessageLimit,
 ) -> Vec<TableUsage> {
     let (deferred_blocks, deferred_blocks_max) = state.deferred.usage();
@@ -110,7 +122,7 @@ fn measure(
         .count_where(|recall| recall.offset >= state.delay.next_offset_of_level(recall.level));
     let directory = state.users.directory();
     let kv = state.kv.config();
-    vec![
+    let mut usages = vec![
         TableUsage {
             label: "topics",
             what: "topics",
@@ -146,14 +158,14 @@ fn measure(
         TableUsage {
             label: "children",
             what: "lite topics and light queues",
-            count: children,
+            count: counts.children,
             limit: Some(limits.children),
             remedy: "raise max_children, set lite.topic.expiration, or delete light queues",
         },
         TableUsage {
             label: "child_name_bytes",
             what: "names of lite topics and light queues, counted in bytes",
-            count: name_bytes,
+            count: counts.child_name_bytes,
             limit: Some(CHILD_NAME_BYTES_MAX),
             remedy: "set lite.topic.expiration, or delete light queues",
         },
@@ -182,7 +194,7 @@ fn measure(
             label: "locks",
             what: "queue locks",
             count: state.locks.count(),
-            limit: Some(locks_max),
+            limit: Some(of_machine.queue_locks),
             remedy: "stop unused orderly consumers, or give their topics fewer queues",
         },
         TableUsage {
@@ -248,16 +260,108 @@ fn measure(
             limit: Some(KvLimits::default().keys as usize),
             remedy: "delete unused keys",
         },
-        TableUsage::without_limit("journal", state.journal.count()),
-        TableUsage::without_limit("recent_deletions", state.recent_deletion_count()),
-        TableUsage::without_limit("expired_topics", state.expiry_offsets.topic_count()),
-        TableUsage::without_limit("retry_cutoffs", state.retry_cutoffs.count()),
-        TableUsage::without_limit("barriers", state.barriers.all().len()),
-        TableUsage::without_limit("carried_records", state.carried.parcel_count()),
-        TableUsage::without_limit("archived_objects", state.archived.catalog.objects().all().count()),
-        TableUsage::without_limit("rescues", state.archived.catalog.deleted_topics().all().count()),
-        TableUsage::without_limit("layout_bytes", state.layout.get().map_or(0, |layout| layout.text.len())),
-        TableUsage::without_limit("handover_queues", state.handover.copied_queue_count()),
+        TableUsage {
+            label: "producer_groups",
+            what: "connected producer groups",
+            count: counts.clients.producer_groups,
+            limit: Some(of_machine.groups),
+            remedy: "let the producers of an application share one producer group",
+        },
+        TableUsage {
+            label: "connected_groups",
+            what: "connected consumer groups",
+            count: counts.clients.consumer_groups,
+            limit: Some(of_machine.groups),
+            remedy: "stop unused consumers",
+        },
+        TableUsage {
+            label: "memberships",
+            what: "memberships of clients in groups",
+            count: counts.clients.memberships,
+            limit: Some(of_machine.memberships),
+            remedy: "look for an application that leaks clients, with `raftmq client list`",
+        },
+        TableUsage {
+            label: "subscription_bytes",
+            what: "subscriptions, counted in bytes",
+            count: counts.clients.subscription_bytes,
+            limit: Some(of_machine.subscription_bytes),
+            remedy: "shorten long filters, or stop unused consumers",
+        },
+        TableUsage::dropping_oldest("journal", state.journal.count()),
+        TableUsage::dropping_oldest("recent_deletions", state.recent_deletion_count()),
+    ];
+    usages.extend(measure_soft_limits(state, limits));
+    usages
+}
+
+/// These tables take entries beyond their limits, because a refusal would lose messages, or block a revocation or a deletion.
+/// Each limit is a size that fits the recommended memory.
+fn measure_soft_limits(state: &State, limits: TableLimits) -> Vec<TableUsage> {
+    vec![
+        TableUsage {
+            label: "changed_users",
+            what: "changed and removed users in the journal",
+            count: state.journal.kept_count(),
+            limit: Some(100_000),
+            remedy: "give users new secrets instead of new names",
+        },
+        TableUsage {
+            label: "expired_topics",
+            what: "topics whose messages expire before their segments",
+            count: state.expiry_offsets.topic_count(),
+            limit: Some(limits.topics),
+            remedy: "delete unused topics",
+        },
+        TableUsage {
+            label: "retry_cutoffs",
+            what: "cancellations of waiting retries",
+            count: state.retry_cutoffs.count(),
+            limit: Some(100_000),
+            remedy: "delete or reset fewer consumer groups until their retries are due",
+        },
+        TableUsage {
+            label: "barriers",
+            what: "unfinished changes of queues",
+            count: state.barriers.all().len(),
+            limit: Some(limits.topics),
+            remedy: "start or delete the consumer groups that are behind in resized topics",
+        },
+        TableUsage {
+            label: "carried_records",
+            what: "records of carried messages",
+            count: state.carried.parcel_count(),
+            limit: Some(1_000_000),
+            remedy: "cancel delayed messages that are not needed, or add memory",
+        },
+        TableUsage {
+            label: "archived_objects",
+            what: "objects in the archive",
+            count: state.archived.catalog.objects().all().count(),
+            limit: Some(1_000_000),
+            remedy: "shorten the retention of archived topics, or add memory",
+        },
+        TableUsage {
+            label: "rescues",
+            what: "deleted topics that the archive keeps",
+            count: state.archived.catalog.deleted_topics().all().count(),
+            limit: Some(100_000),
+            remedy: "delete fewer topics until the archive has dropped the earlier ones",
+        },
+        TableUsage {
+            label: "layout_bytes",
+            what: "the layout, counted in bytes",
+            count: state.layout.get().map_or(0, |layout| layout.text.len()),
+            limit: Some(CHANGE_BYTES_MAX),
+            remedy: "give new nodes and broker groups the ids and names of removed ones",
+        },
+        TableUsage {
+            label: "handover_queues",
+            what: "queues that retirements have copied",
+            count: state.handover.copied_queue_count(),
+            limit: Some(500_000),
+            remedy: "delete unused consumer groups before you retire a broker group",
+        },
     ]
 }
 
@@ -289,8 +393,8 @@ mod tests {
         measure(
             state,
             TableLimits::default(),
-            Limits::default().queue_locks,
-            (0, 0),
+            &Limits::default(),
+            &OtherCounts::default(),
             &HalfMessageLimit::new(1),
         )
     }
@@ -373,12 +477,16 @@ mod tests {
     }
 
     #[test]
-    fn table_without_limit_is_counted_but_never_warned_of() {
+    fn every_table_is_warned_of_unless_it_drops_its_oldest_entries() {
         let state = State::default();
-        state.retry_cutoffs.apply(NamedCommand::Put(RetryCutoff::new("g", None, 9))).unwrap();
-        let cutoffs = usages_of(&state).into_iter().find(|usage| usage.label == "retry_cutoffs").unwrap();
-        assert_eq!((cutoffs.count, cutoffs.limit), (1, None));
-        assert!(!TableUsage { count: usize::MAX, ..cutoffs }.has_reached_warning_level());
+        let silent = usages_of(&state).into_iter().filter(|usage| usage.limit.is_none());
+        assert_eq!(Vec::from_iter(silent.map(|usage| usage.label)), ["journal", "recent_deletions"]);
+        for number in 0..80_000 {
+            let cutoff = RetryCutoff::new(&number.to_string(), None, 9);
+            state.retry_cutoffs.apply(NamedCommand::Put(cutoff)).unwrap();
+        }
+        let high = tables_with_new_high_usage(&usages_of(&state), &mut Vec::new());
+        assert_eq!(Vec::from_iter(high.iter().map(|usage| usage.label)), ["retry_cutoffs"]);
     }
 
     #[test]

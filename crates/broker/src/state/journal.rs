@@ -107,6 +107,12 @@ impl Journal {
         self.0.read().entries.len()
     }
 
+    /// Returns the number of entries that are [`JournalEntry::is_kept`].
+    pub(crate) fn kept_count(&self) -> usize {
+        let content = self.0.read();
+        content.entries.len() - content.droppable.len()
+    }
+
     /// Returns the revision up to which this broker group has made the changes; 0 if it has made none.
     pub fn followed(&self) -> u64 {
         self.0.read().followed

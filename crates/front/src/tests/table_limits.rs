@@ -1,4 +1,4 @@
-//! Tests of the limit on the number of consumer groups, and of the deletion of unused consumer groups.
+//! Tests of the limits of tables, and of the deletion of unused consumer groups.
 
 use raftmq_broker::state::{Topic, TopicCommand, Topics};
 
@@ -64,5 +64,24 @@ async fn unused_group_is_deleted_unless_something_is_lost_with_it() {
     f.wait_until(|f| f.state.unused_groups.has("Consumed")).await;
     assert_eq!(here.call_for_code(beat("Consumed")).await, response::SUCCESS);
     assert!(!f.state.unused_groups.has("Consumed"), "its consumer is connected again");
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_count_towards_their_limits_until_they_leave() {
+    let f = Fixture::start().await;
+    let are_counted = |f: &Fixture| {
+        let usages = f.broker.context.broker.table_usages();
+        ["connected_groups", "memberships", "subscription_bytes"]
+            .map(|label| usages.iter().any(|usage| usage.label == label && usage.count > 0))
+    };
+    let mut client = f.client().await;
+    assert_eq!(
+        client.call_for_code(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await,
+        response::SUCCESS
+    );
+    assert_eq!(are_counted(&f), [true; 3]);
+    drop(client);
+    f.wait_until(|f| are_counted(f) == [false; 3]).await;
     f.stop().await;
 }

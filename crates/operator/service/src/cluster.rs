@@ -137,6 +137,7 @@ impl Admin {
     async fn sample_members(&self) {
         loop {
             tokio::time::sleep(self.node().world.clock.until_next_tick(SAMPLE_INTERVAL)).await;
+            self.brokers.members.forget_departed();
             for member in self.node().members() {
                 if let Some(member) = self.brokers.members.running(member.broker_name()) {
                     member.sample().await;

@@ -315,3 +315,18 @@ async fn reset_by_a_tool_skips_retries_only_with_the_present_time() {
         f.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cutoff_is_removed_once_no_retry_waits_before_it() {
+    use raftmq_broker::state::{NamedCommand, RetryCutoff, RetryCutoffs};
+    let (f, mut client) = start_with(&["waiting"]).await;
+    client.call_ok(send_back(&f, 0, "18")).await;
+    let replica = &f.broker.context.replica;
+    let needed = RetryCutoff::new("G", None, f.group.store().max_physical_offset());
+    for cutoff in [needed.clone(), RetryCutoff::new("H", None, position(&f, 0))] {
+        replica.change_table::<RetryCutoffs>(&NamedCommand::Put(cutoff)).await.unwrap();
+    }
+    f.wait_until(|f| f.state.retry_cutoffs.count() < 2).await;
+    assert_eq!(f.state.retry_cutoffs.all(), [Arc::new(needed)]);
+    f.stop().await;
+}

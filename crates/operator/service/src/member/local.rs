@@ -58,13 +58,17 @@ impl Members {
         Self { node: Arc::new(node), lasting, queries: Arc::new(Semaphore::new(CONCURRENT_QUERIES_MAX)) }
     }
 
-    /// Returns this node's member of a broker, if it has one that runs.
-    pub(crate) fn running(&self, broker: &str) -> Option<LocalMember> {
+    /// Drops the parts of the broker groups that have left this node, unless a call still uses them.
+    pub(crate) fn forget_departed(&self) {
         let members = self.node.members();
-        // The parts of a broker group go when it has left this node and no call uses them.
         self.lasting.lock().retain(|name, parts| {
             Arc::strong_count(parts) > 1 || members.iter().any(|member| member.broker_name() == name.as_str())
         });
+    }
+
+    /// Returns this node's member of a broker, if it has one that runs.
+    pub(crate) fn running(&self, broker: &str) -> Option<LocalMember> {
+        let members = self.node.members();
         let server = members.iter().find(|member| member.broker_name() == broker)?.server().ok()?;
         let lasting = self.lasting.lock().entry(broker.to_owned()).or_default().clone();
         Some(LocalMember {
