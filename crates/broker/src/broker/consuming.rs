@@ -136,10 +136,8 @@ impl<C: Connection> Broker<C> {
     ) -> Result<OffsetCopy<'a>, Error> {
         self.intervention(destination).check_not_broadcasting("copy the offsets")?;
         let parent_of = |name| Some(self.replica.state().groups.get(name)?.lite()?.parent.to_owned());
-        let is_lane =
-            |name| self.replica.state().groups.get(name).is_some_and(|group| group.lane().is_some());
         let reason = match (parent_of(source), parent_of(destination)) {
-            _ if is_lane(destination) => format!(
+            _ if self.replica.state().groups.is_lane(destination) => format!(
                 "cannot copy offsets to {destination}, because {destination} is a lane. A lane starts at \
                  the right offsets by itself"
             ),

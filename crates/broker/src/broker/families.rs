@@ -1,6 +1,6 @@
 //! The reports that treat a base group and its lanes as one consumer group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use raftmq_message::RecordView;
@@ -10,7 +10,7 @@ use raftmq_store::StoreError;
 use super::Broker;
 use crate::clients::{Audience, Connection, SubscriptionLookup};
 use crate::consume::filter::Filter;
-use crate::consume::owed::{Backlog, Fate, newest_copy_at, origin_of};
+use crate::consume::owed::{Backlog, Fate, is_failed_retry, newest_copy_at, origin_of};
 use crate::consume::retry_queues::{addressee, is_retry_queue};
 use crate::queue::reader::QueueReader;
 use crate::state::{Family, PopQueue};
@@ -72,12 +72,19 @@ impl<C: Connection> Broker<C> {
     pub fn lag_of_lanes(&self, base: &str) -> LaneLag {
         let mut lag = LaneLag::default();
         let state = self.replica.state();
-        let Some(family) = state.lanes.family_of(base).filter(|family| family.base == base) else {
-            return lag;
+        let family = state.lanes.family_of(base).filter(|family| family.base == base);
+        // A lane that its family has forgotten can still have deferred retries.
+        let is_lane_of_base = |name: &String| {
+            state.groups.get(name).is_some_and(|own| own.lane().is_some_and(|lane| lane.base == base))
         };
+        let mut lanes: BTreeSet<_> = state.deferred.groups().into_iter().filter(is_lane_of_base).collect();
+        lanes.extend(family.iter().flat_map(|family| family.lanes()).map(str::to_owned));
+        if lanes.is_empty() {
+            return lag;
+        }
         let progress = self.consume_progress();
         let of_base = progress.owed_topics(base);
-        for lane in family.lanes() {
+        for lane in &lanes {
             let mut topics = progress.owed_topics(lane);
             // A new lane has no offsets yet.
             topics.extend(of_base.iter().filter(|topic| !is_retry_queue(&topic.name)).cloned());
@@ -130,7 +137,10 @@ impl<C: Connection> Broker<C> {
     /// May block on the disk.
     pub fn has_only_unmatched_deferred(&self, group: &str) -> bool {
         let state = self.replica.state();
-        let family = state.lanes.family_of(group);
+        let settings = state.groups.get(group);
+        let ended = settings.as_ref().and_then(|own| own.lane()).filter(|lane| lane.has_ended);
+        let first = ended.map_or(group, |lane| lane.base);
+        let family = state.lanes.family_of(first);
         let mut filters: BTreeMap<(&str, String), Vec<Filter>> = BTreeMap::new();
         let mut has_unmatched = false;
         for (queue, offsets) in state.deferred.of_group(group) {
@@ -141,10 +151,12 @@ impl<C: Connection> Broker<C> {
                 let Ok(Some(slice)) = reader.unexpired_message(offset) else { continue };
                 let Ok(record) = RecordView::parse(&slice) else { continue };
                 let origin = origin_of(&queue, &record);
-                let may_pass_on =
-                    |family: &&Family| !is_retry_queue(&queue.topic) && family.may_pass_on(group, &record);
+                let may_pass_on = |family: &&Family| {
+                    !(first == group && is_failed_retry(&queue, &record))
+                        && family.may_pass_on(first, &record)
+                };
                 let sharers = family.as_deref().filter(may_pass_on).into_iter().flat_map(Family::sharers);
-                for taker in sharers.chain([group]) {
+                for taker in sharers.chain([first]) {
                     let own = filters
                         .entry((taker, origin.to_owned()))
                         .or_insert_with(|| self.retry_filters(taker, origin));

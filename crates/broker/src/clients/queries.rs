@@ -179,6 +179,15 @@ impl<C: Connection> ClientRegistry<C> {
         subscribers.map(|(_, own)| own.starts_at_end).min() == Some(true)
     }
 
+    /// Returns true if a subscriber of a topic in a consumer group starts at the first message.
+    pub(crate) fn starts_at_first_message(&self, group: &str, topic: &str) -> bool {
+        let tables = self.tables.lock();
+        tables
+            .consumers
+            .get(group)
+            .is_some_and(|group| group.subscribers_of(topic).any(|(_, own)| own.starts_at_first))
+    }
+
     /// Returns how long ago a deployment began to add a topic to the subscriptions of a consumer group.
     pub fn added_topic_age(&self, group: &str, topic: &str) -> Option<Duration> {
         Some(self.tables.lock().consumers.get(group)?.added_topics.get(topic)?.elapsed())

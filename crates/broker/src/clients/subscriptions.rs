@@ -119,6 +119,7 @@ pub struct MemberSubscriptions {
     pub(super) versions: Arc<[i64]>,
     /// See [`ConsumeSettings::surely_starts_at_end`](super::data::ConsumeSettings::surely_starts_at_end).
     pub(super) starts_at_end: bool,
+    pub(super) starts_at_first: bool,
 }
 
 impl MemberSubscriptions {

@@ -169,13 +169,13 @@ impl OffsetResetter {
     fn owing_lanes(&self, base: &str) -> Vec<String> {
         let state = self.replica.state();
         let is_owing = |other: &&Arc<SubscriptionGroup>| {
-            other.lane().is_some_and(|lane| lane.has_ended && lane.base == base)
+            other.is_ended_lane()
                 && (state.lanes.family_of(&other.name).is_some()
                     || topics_of(&self.replica, &other.name)
                         .iter()
                         .any(|topic| *topic != dlq_topic(&other.name)))
         };
-        state.groups.all().iter().filter(is_owing).map(|lane| lane.name.clone()).collect()
+        state.groups.lanes_of(base).iter().filter(is_owing).map(|lane| lane.name.clone()).collect()
     }
 
     async fn reset_one_group(
@@ -418,10 +418,7 @@ impl OffsetResetter {
         }
         self.reset_offsets(&leadership, destination, resets).await?;
         for (queue, deferred) in deferred {
-            // The destination reads the later ones in their queue.
-            let end =
-                state.offsets.get(destination, &queue.topic, queue.queue_id).filter(|_| family.is_some());
-            let offsets: Vec<_> = deferred.within(0..end.unwrap_or(u64::MAX)).collect();
+            let offsets: Vec<_> = deferred.within(0..u64::MAX).collect();
             for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX) {
                 let queue = PopQueue::new(destination, &queue.topic, queue.queue_id);
                 let command = DeferredCommand::Add { queue, offsets: offsets.to_vec() };
@@ -455,12 +452,13 @@ impl OffsetResetter {
         Box::pin(self.retries.discard_deferred(&lock, group, topic)).await
     }
 
-    /// Returns the command that removes the deferred messages which a reset skips, or which consumers read again after it.
+    /// Returns the command that removes the deferred messages which a reset skips. A rewind keeps them, because the filter that
+    /// made them owed may be forgotten, and a reader would then pass them for good.
     fn obsolete_deferrals(&self, reset: &OffsetCommit) -> Option<DeferredCommand> {
         let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
         self.replica.state().deferred.get(&reset.group, &reset.topic, reset.queue_id)?;
-        let from = self.cursor(&queue).unwrap_or(0).min(reset.offset);
-        Some(DeferredCommand::RemoveRange { queue, offsets: from..u64::MAX })
+        let offsets = self.cursor(&queue).unwrap_or(0)..reset.offset;
+        (!offsets.is_empty()).then_some(DeferredCommand::RemoveRange { queue, offsets })
     }
 
     /// Writes resets. Fails if the leadership has ended, as newer offsets may have been committed in the next term.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftmq_archive::RescueCommand;
 use raftmq_message::child::reserved_part;
-use raftmq_message::topic::is_system_topic;
+use raftmq_message::topic::{is_system_topic, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use super::error::MetadataError;
@@ -203,8 +203,7 @@ impl Deletions {
             self.retries.keep_apart(lock, group).await?;
             return self.store_group_removal(lock, group, None).await;
         }
-        let mut lanes = self.replica.state().groups.all();
-        lanes.retain(|other| other.lane().is_some_and(|lane| lane.base == group));
+        let lanes = self.replica.state().groups.lanes_of(group);
         for lane in lanes.iter().filter(|lane| !topics_of(&self.replica, &lane.name).is_empty()) {
             self.offsets.discard_group(&lane.name);
             let kept = self.discard_all_retries(lock, &lane.name).await?;
@@ -226,7 +225,13 @@ impl Deletions {
     ) -> Result<Vec<OffsetCommit>, Error> {
         self.retries.cancel_waiting(lock, group, None).await?;
         let mut kept = Vec::new();
-        for name in topics_of(&self.replica, group).iter().filter(|name| is_retry_queue_of(group, name)) {
+        let state = self.replica.state();
+        let mut names = topics_of(&self.replica, group);
+        // A heartbeat creates this topic even for consumers that never read it.
+        names.extend(
+            Some(retry_topic(group)).filter(|name| state.topics.has(name) && !is_shared(state, group, name)),
+        );
+        for name in names.iter().filter(|name| is_retry_queue_of(group, name)) {
             kept.extend(self.discard_retries(lock, group, name).await?);
         }
         Ok(kept)

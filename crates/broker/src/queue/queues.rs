@@ -125,7 +125,7 @@ impl QueueLookup {
     /// consumer group, and for the queues that lanes do not share. May block on the disk.
     pub fn lane_start(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
         let state = self.replica.state();
-        let is_lane = state.groups.get(group).is_some_and(|group| group.lane().is_some());
+        let is_lane = state.groups.is_lane(group);
         let queue = self.reader(topic, queue_id);
         if !is_lane || !state.topics.has(topic) || queue.kind().is_retries() {
             return None;

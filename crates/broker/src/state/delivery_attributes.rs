@@ -1,6 +1,7 @@
 //! The attributes of consumer groups that make them lanes, or that slow their consumers down.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_access::{Action, Actions, Need};
@@ -74,5 +75,18 @@ impl SubscriptionGroup {
     /// Returns the ids of the consumers that get no further messages.
     pub fn draining(&self) -> impl Iterator<Item = &str> {
         self.attribute(DRAINING).unwrap_or_default().split_whitespace()
+    }
+}
+
+impl Groups {
+    pub fn is_lane(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|group| group.lane().is_some())
+    }
+
+    /// Returns all lanes of a base group, even those that its family has forgotten.
+    pub(crate) fn lanes_of(&self, base: &str) -> Vec<Arc<SubscriptionGroup>> {
+        let mut lanes = self.all();
+        lanes.retain(|group| group.lane().is_some_and(|lane| lane.base == base));
+        lanes
     }
 }

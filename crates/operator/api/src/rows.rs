@@ -69,7 +69,7 @@ fn yes_no(is_true: bool) -> Cell {
 /// Returns the name of a message's state in a consumer group, unless a lane or a deferral says more.
 fn delivery_state(name: String, owner: Option<&String>, is_deferred: bool) -> String {
     match owner {
-        Some(owner) if name == "filtered" => tr!("cell-belongs-to", owner),
+        Some(owner) if name == name_of(&ConsumptionState::Filtered) => tr!("cell-belongs-to", owner),
         Some(lane) => tr!("cell-state-in-lane", state = delivery_state(name, None, is_deferred), lane),
         None if is_deferred => tr!("cell-deferred"),
         None => term(&name),

@@ -49,6 +49,11 @@ pub(crate) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a
     }
 }
 
+/// Returns false for a message that is no retry, or that became one only because it was deferred.
+pub(crate) fn is_failed_retry(queue: &PopQueue, record: &RecordView<'_>) -> bool {
+    is_retry_queue_of(&queue.group, &queue.topic) && record.reconsume_times() > 0
+}
+
 impl Redelivery {
     /// Encodes copies for the consumer group `recipient`, as many as fit an entry. This may wait for the archive, so the caller
     /// must hold no lock.

@@ -155,8 +155,9 @@ pub(super) async fn serve_unread_topics<C: Connection>(
     for lane in family.sharers().filter(|member| member != base).collect::<Vec<_>>() {
         // Any other start position is one that only a consumer of the base group can choose.
         for topic in parts.topics_of(lane) {
-            if parts.clients.starts_at_queue_end(lane, &topic.name) && leaves_unread(parts, base, &topic.name)
-            {
+            let is_start_known = parts.clients.starts_at_queue_end(lane, &topic.name)
+                || parts.clients.starts_at_first_message(lane, &topic.name);
+            if is_start_known && leaves_unread(parts, base, &topic.name) {
                 Box::pin(begin_added_topic(parts, leadership, base, lane, &topic)).await?;
             }
         }
@@ -195,7 +196,15 @@ async fn begin_added_topic<C: Connection>(
         let entry = Entry::command::<Deployments>(Purpose::Consumption, &NamedCommand::Put(known))?;
         leadership.write(entry).in_time().await?;
     }
-    begin_at_lane(parts, leadership, base, lane, topic).await
+    if parts.clients.starts_at_queue_end(lane, &topic.name) {
+        return begin_at_lane(parts, leadership, base, lane, topic).await;
+    }
+    let name = topic.name.clone();
+    parts
+        .begin_queues(leadership, base, topic, move |queues: &QueueLookup, id| {
+            queues.offset_bounds(&name, id).0
+        })
+        .await
 }
 
 /// Gives a member its missing offsets in a topic, at the position where a lane has begun.

@@ -12,7 +12,7 @@ use super::parts::StewardParts;
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::deploy::takes_retry;
 use crate::consume::filter::Filter;
-use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, origin_of};
+use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, is_failed_retry, origin_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::origin_topic;
@@ -109,8 +109,8 @@ impl Takers {
 struct Rejected {
     below: u64,
     count: u64,
-    /// The filters of the holder at that time, if the recipient only gets what these reject.
-    preferred: Vec<Filter>,
+    /// The filters of the first choice at that time, by topic.
+    preferred: BTreeMap<String, Vec<Filter>>,
 }
 
 #[derive(Default)]
@@ -123,8 +123,23 @@ struct Progress {
 /// A consumer group that may get the deferred messages of another one, or its own.
 struct Recipient {
     name: String,
-    /// Set if it gets only the messages that the holder, a member of this family, does not subscribe to.
-    in_place_of: Option<Arc<Family>>,
+    /// Set if it gets only the messages that another member does not subscribe to.
+    in_place_of: Option<FirstChoice>,
+}
+
+/// The member of a family that should get a deferred message: its holder, or the base group if that is an ended lane.
+#[derive(Clone)]
+struct FirstChoice {
+    name: String,
+    family: Arc<Family>,
+}
+
+impl FirstChoice {
+    /// A retry stays with a running member that has failed it.
+    fn may_give_up(&self, queue: &PopQueue, record: &RecordView<'_>) -> bool {
+        let has_failed = queue.group == self.name && is_failed_retry(queue, record);
+        !has_failed && self.family.may_pass_on(&self.name, record)
+    }
 }
 
 /// Remembers during one term which deferred messages need not be read again, by their holder and their recipient.
@@ -150,11 +165,13 @@ impl Releases {
         let Some(settings) = state.groups.get(group) else { return Ok(false) };
         remove_expired(parts.replica, leadership, group).await?;
         let heir = settings.lane().filter(|lane| lane.has_ended).map(|lane| lane.base);
-        let mut recipients = vec![Recipient { name: heir.unwrap_or(group).to_owned(), in_place_of: None }];
-        if let Some(family) = state.lanes.family_of(group).filter(|_| heir.is_none()) {
-            let others = family.sharers().filter(|other| *other != group);
+        let first = heir.unwrap_or(group);
+        let mut recipients = vec![Recipient { name: first.to_owned(), in_place_of: None }];
+        if let Some(family) = state.lanes.family_of(first) {
+            let others = family.sharers().filter(|other| *other != first);
+            let first = FirstChoice { name: first.to_owned(), family: family.clone() };
             recipients.extend(
-                others.map(|name| Recipient { name: name.to_owned(), in_place_of: Some(family.clone()) }),
+                others.map(|name| Recipient { name: name.to_owned(), in_place_of: Some(first.clone()) }),
             );
         }
         let progress = self.0.entry(group.to_owned()).or_default();
@@ -193,16 +210,20 @@ impl Progress {
             parts.topics_of(recipient).iter().for_each(|topic| parts.pops.wake(&topic.name));
             *self = Self { takers: takers.clone(), rejected: BTreeMap::new() };
         }
+        if takers.is_empty() {
+            return Ok(false);
+        }
         let mut has_more = false;
         for (queue, offsets) in parts.replica.state().deferred.of_group(holder) {
-            // A retry stays with the member that has failed it.
-            if takers.is_empty() || in_place_of.is_some() && is_retry_queue(&queue.topic) {
-                continue;
+            let mut preferred = BTreeMap::new();
+            if let Some(FirstChoice { name, .. }) = in_place_of {
+                let origins = match is_retry_queue(&queue.topic) {
+                    true => parts.topics_of(name).iter().map(|topic| topic.name.clone()).collect(),
+                    false => vec![queue.topic.clone()],
+                };
+                preferred
+                    .extend(origins.iter().map(|topic| (topic.clone(), parts.gate.own_filters(name, topic))));
             }
-            let preferred = in_place_of
-                .as_ref()
-                .map(|_| parts.gate.own_filters(holder, &queue.topic))
-                .unwrap_or_default();
             let rejected = self.rejected.entry((queue.topic.clone(), queue.queue_id)).or_default();
             if offsets.count_in(0..rejected.below) > rejected.count || rejected.preferred != preferred {
                 *rejected = Rejected { preferred: preferred.clone(), ..Rejected::default() };
@@ -214,11 +235,11 @@ impl Progress {
             }
             let takers = takers.clone();
             let source = queue.clone();
-            let family = in_place_of.clone();
+            let first = in_place_of.clone();
             let choose = move |retries: &Retries, replica: &Replica, record: &RecordView<'_>| {
-                let is_fenced =
-                    family.as_ref().is_some_and(|family| !family.may_pass_on(&source.group, record));
-                match is_fenced || preferred.iter().any(|filter| filter.matches_record(record, &mut 0)) {
+                let is_fenced = first.as_ref().is_some_and(|first| !first.may_give_up(&source, record));
+                let mut filters = preferred.get(origin_of(&source, record)).into_iter().flatten();
+                match is_fenced || filters.any(|filter| filter.matches_record(record, &mut 0)) {
                     true => Choice::Keep,
                     false => takers.choose(retries, replica, &source, record),
                 }

@@ -433,3 +433,65 @@ async fn deferred_messages_count_once_and_are_not_given_up_while_a_stopped_membe
     assert!(!broker.has_only_unmatched_deferred("L"));
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewind_after_a_rollback_keeps_the_deferred_messages() {
+    let (f, mut producer, [mut stable, canary]) = start_family("100%", "paid", "paid || refund").await;
+    producer.store(&["refund"]).await;
+    drop(canary);
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    stable.commit("T", 2).await;
+    f.wait_until(|f| f.state.lanes.all().is_empty()).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let first = raftmq_broker::consume::resets::OffsetTarget::Time(0);
+    f.broker.context.broker.resets().rewind_group_offsets("G", &topic, None, first).await.unwrap();
+    stable.pull("T", 0, 0).await;
+    assert_eq!(stable.pull("T", 0, 0).await, (vec![], 2));
+    drop(stable);
+    let mut fixed = Puller::push(&f, "G", "fixed", &[("T", "paid || refund")]).await;
+    assert_eq!(fixed.collect("%RETRY%G", 0, 1).await, ["refund"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_that_was_passed_to_a_failed_canary_counts_as_lag_and_reaches_the_next_one() {
+    let (f, mut producer, [mut stable, mut canary]) = start_family("0%", "paid", "paid || refund").await;
+    producer.store(&["refund"]).await;
+    assert_eq!(stable.pull("T", 1, 0).await, (vec![], 2));
+    stable.commit("T", 2).await;
+    assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["refund"]);
+    drop(canary);
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    f.wait_until(|f| f.state.lanes.all().is_empty() && f.state.deferred.count_of("L") == 1).await;
+    assert_eq!(f.broker.context.broker.lag_of_lanes("G").messages, 1);
+    change(&f, "M", &[(LANE_BASE, "G"), (LANE_RULE, "5%")]).await.unwrap();
+    let mut next = Puller::push(&f, "M", "next", &[("T", "paid || refund")]).await;
+    assert_eq!(next.collect("%RETRY%M", 0, 1).await, ["refund"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canary_that_adds_a_topic_from_its_first_message_gets_all_of_them() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    producer.call_ok(send("U", "old")).await;
+    let _stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "0%")]).await.unwrap();
+    producer.call_ok(send("U", "new")).await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
+    let mut data = consumer("L", &[("T", "*", 1), ("U", "*", 1), ("%RETRY%L", "*", 1)]);
+    data.consume_from_where = raftmq_remoting::body::ConsumeFromWhere::FirstOffset;
+    canary.client.call_ok(heartbeat("canary", data)).await;
+    assert_eq!(canary.collect("%RETRY%L", 0, 2).await, ["old", "new"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_removes_a_retry_topic_that_was_never_read() {
+    let (f, _) = start_with(&["a"]).await;
+    let consumer = Puller::push(&f, "H", "crashed", &[("T", "*")]).await;
+    f.wait_until(|f| f.state.topics.has("%RETRY%H")).await;
+    drop(consumer);
+    delete(&f, "H").await.unwrap();
+    assert!(!f.state.topics.has("%RETRY%H"));
+    f.stop().await;
+}

@@ -28,7 +28,7 @@ impl LocalMember {
         let slice = self.message_for(&skip.group, &skip.topic, skip.queue, skip.offset)?;
         let message = parsed(&slice)?;
         // A base group stands for its lanes too.
-        let is_lane = self.state().groups.get(&skip.group).is_some_and(|group| group.lane().is_some());
+        let is_lane = self.state().groups.is_lane(&skip.group);
         let holder = self.broker().holder_of(&skip.group, &message).filter(|_| !is_lane);
         let holder = holder.unwrap_or_else(|| skip.group.clone());
         let plan = self.broker().intervention(&holder).plan_skip(&message).map_err(problem_of)?;

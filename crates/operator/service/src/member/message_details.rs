@@ -22,7 +22,7 @@ impl LocalMember {
             let owner = holder.and_then(|message| self.broker().holder_of(&group, message));
             let owner = owner.filter(|owner| *owner != group);
             // A base group stands for its lanes too.
-            let is_lane = self.state().groups.get(&group).is_some_and(|known| known.lane().is_some());
+            let is_lane = self.state().groups.is_lane(&group);
             let reader = owner.as_deref().filter(|_| !is_lane).unwrap_or(&group);
             let parties = self.broker().clients().parties(reader);
             let mut filters = parties.iter().filter_map(|(party, _)| party.filter(topic)).peekable();

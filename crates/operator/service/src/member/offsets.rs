@@ -133,7 +133,7 @@ impl LocalMember {
         let mut effect = Reset::default();
         let mut deferred = 0;
         let mut retries = 0;
-        let is_lane = self.state().groups.get(&reset.group).is_some_and(|group| group.lane().is_some());
+        let is_lane = self.state().groups.is_lane(&reset.group);
         let queues = (0..topic.read_queues).filter(|queue| reset.queue.is_none_or(|only| only == *queue));
         let moves = queues.clone().map(|queue_id| {
             let queue = PopQueue { group: reset.group.clone(), topic: topic.name.clone(), queue_id };
@@ -143,10 +143,19 @@ impl LocalMember {
         {
             let backlog = self.backlog(&reset.group, &topic.name, queue);
             let skipped = backlog.lag_below(after);
-            effect.repeated += backlog
+            let repeated = backlog
                 .max_offset
                 .saturating_sub(after)
                 .saturating_sub(backlog.lag() - backlog.deferred() - skipped);
+            effect.repeated += match is_lane && !is_retry_queue(&topic.name) {
+                // A lane reads only its own share again.
+                true => {
+                    let own =
+                        self.broker().count_of_lane(&reset.group, &topic.name, queue, after..backlog.next);
+                    repeated.min(own.map_err(unreadable)?)
+                }
+                false => repeated,
+            };
             let in_flight = backlog.lag_below(after.min(backlog.next));
             let kept = in_flight.min(retried.len() as u64);
             retries += (if is_retry_queue(&topic.name) { skipped } else { in_flight }).saturating_sub(kept);
