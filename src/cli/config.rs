@@ -114,7 +114,7 @@ pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), Config
     read_initial_users(&args.security, &*world.disk).map_err(problem)?;
     args.archive.as_ref().map(archive_bucket::open).transpose().map_err(problem)?;
     // A node that joins gets its peers, name servers and fixed settings from the group.
-    if args.join_address().is_some() {
+    if !args.join_addresses().is_empty() {
         return Ok(());
     }
     MemberConfig::of_all_groups(args).map_err(problem)?;

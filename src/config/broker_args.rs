@@ -36,9 +36,9 @@ pub struct BrokerArgs {
     pub(crate) namesrv: Option<Vec<String>>,
     /// The nodes of the group, including this one. Empty if the node gets them through `join`.
     pub(crate) peers: Vec<Member>,
-    pub(crate) join: Option<String>,
+    pub(crate) join: Option<Vec<String>>,
     pub(crate) join_as_learner: bool,
-    pub(crate) join_cluster: Option<String>,
+    pub(crate) join_cluster: Option<Vec<String>>,
     pub(crate) zone: Option<String>,
     pub(crate) group_ports: Option<(u16, u16)>,
     pub(crate) found: bool,
@@ -185,9 +185,9 @@ impl BrokerArgs {
             .or_else(|| Some((port.checked_add(10).filter(|_| port > 0)?, port.saturating_add(99))))
     }
 
-    /// Returns the HTTP address of the node through which this node joins its broker group or its cluster.
-    pub(crate) fn join_address(&self) -> Option<&String> {
-        self.join.as_ref().or(self.join_cluster.as_ref())
+    /// Returns the HTTP addresses of the nodes through which this node can join its broker group or its cluster.
+    pub(crate) fn join_addresses(&self) -> &[String] {
+        self.join.as_deref().or(self.join_cluster.as_deref()).unwrap_or_default()
     }
 
     pub(super) fn archive_cache_share(&self) -> usize {

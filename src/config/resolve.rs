@@ -161,7 +161,7 @@ impl Config {
             self.file.as_ref().map_or("a file (--config)".to_owned(), |file| file.display().to_string());
         let required = [("id", "1"), ("dir", "/var/lib/raftmq"), ("peers", "1=127.0.0.1:10912")];
         let is_missing = |key: &str| {
-            self.assignment(key).is_none() && (key != "peers" || self.args.join_address().is_none())
+            self.assignment(key).is_none() && (key != "peers" || self.args.join_addresses().is_empty())
         };
         let missing = required.into_iter().filter(|(key, _)| is_missing(key));
         missing

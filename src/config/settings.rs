@@ -203,7 +203,7 @@ static START_SETTINGS: &[Setting] = &[
         .means("The addresses at which the nodes of the broker group reach each other, as \
                 `1=host:port,2=host:port,3=host:port`. The node uses this list only to find its broker group, because the \
                 current list of members is stored in the log. Required unless `join_cluster` or `join` is set"),
-    node!("join_cluster", "HOST:PORT", join_cluster, |text| Some(values::host_and_port(text)?))
+    node!("join_cluster", "HOST:PORT,...", join_cluster, |text| Some(values::hosts_and_ports(text)?)).list(",")
         .means("Join a running cluster through the HTTP port of any node of that cluster. The new node is \
              not a member of any broker group until you add a broker group or rebalance the cluster"),
     node!("zone", "NAME", zone, |text| Some(values::zone(text)?))
@@ -214,7 +214,7 @@ static START_SETTINGS: &[Setting] = &[
              broker group takes five ports from this range. A broker group also uses a VIP port, whose \
              number is its client port minus 2. By default, the range covers the ports that are 10 to 99 \
              higher than the port in `listen`"),
-    node!("join", "HOST:PORT", join, |text| Some(values::host_and_port(text)?))
+    node!("join", "HOST:PORT,...", join, |text| Some(values::hosts_and_ports(text)?)).list(",")
         .means("Join an existing broker group through the HTTP port of any member. The node fetches settings such as `peers`, \
                 `broker_name` and `namesrv` from that member, and stores them in its directory"),
     node!("join_as_learner", switch, join_as_learner)

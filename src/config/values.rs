@@ -84,6 +84,10 @@ pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
     }
 }
 
+pub(super) fn hosts_and_ports(text: &str) -> Result<Vec<String>, String> {
+    text.split([',', ';']).map(|address| host_and_port(address.trim())).collect()
+}
+
 /// Parses an address for clients: an IP address or a DNS name, with a port.
 pub(crate) fn client_address(text: &str) -> Result<String, String> {
     if let Ok(address) = text.parse::<SocketAddr>() {

@@ -68,19 +68,15 @@ impl JoinedGroup {
 /// Returns `args`, completed with the settings of the joined group if `--join` or `--join-cluster` is set.
 ///
 /// # Errors
-/// The member at the `--join` address does not answer, or this host has no route to the group.
+/// No node at these addresses answers, or this host has no route to the group.
 pub(crate) async fn joined_settings(args: &BrokerArgs, world: &World) -> anyhow::Result<BrokerArgs> {
-    let Some(addr) = args.join_address() else { return Ok(args.clone()) };
+    if args.join_addresses().is_empty() {
+        return Ok(args.clone());
+    }
     let joined = match read_settings(&*world.disk, &args.dir)? {
         Some(joined) => joined,
         None => {
-            let fetched = match args.join {
-                Some(_) => fetch_settings(args, addr, world).await?,
-                None => fetch_cluster_settings(addr, world)
-                    .await
-                    .with_context(|| format!("--join-cluster {addr}"))?,
-            };
-            let joined = fetched.with_checksum()?;
+            let joined = fetch_from_any(args, world).await?.with_checksum()?;
             write_settings(&*world.disk, &args.dir, &joined)?;
             joined
         }
@@ -98,12 +94,33 @@ pub(crate) async fn joined_settings(args: &BrokerArgs, world: &World) -> anyhow:
     })
 }
 
+/// Asks the named nodes in turn, because some of them may be down or may have left the cluster.
+async fn fetch_from_any(args: &BrokerArgs, world: &World) -> anyhow::Result<JoinedGroup> {
+    let mut failure = None;
+    for addr in args.join_addresses() {
+        let fetched = match args.join {
+            Some(_) => fetch_settings(args, addr, world).await,
+            None => {
+                fetch_cluster_settings(addr, world).await.with_context(|| format!("--join-cluster {addr}"))
+            }
+        };
+        match fetched {
+            Ok(joined) => return Ok(joined),
+            Err(error) => {
+                tracing::info!("cannot join at this address: {error:#}");
+                failure.get_or_insert(error);
+            }
+        }
+    }
+    Err(failure.context("the settings name no node at which to join")?)
+}
+
 /// Returns the address at which the other members reach this node.
 fn own_address(args: &BrokerArgs, joined: &JoinedGroup, world: &World) -> anyhow::Result<String> {
     if let Some(address) = &args.raft_advertise {
         return Ok(address.clone());
     }
-    let mut known = joined.nodes.iter().map(|(_, address)| address).chain(&args.join_cluster);
+    let mut known = joined.nodes.iter().map(|(_, address)| address).chain(args.join_cluster.iter().flatten());
     let routed = || known.find_map(|address| world.network.local_ip(address));
     let ip = Some(args.raft.ip()).filter(|ip| !ip.is_unspecified()).or_else(routed);
     let ip = ip.context(

@@ -190,8 +190,8 @@ async fn reachability(
     name_servers: Vec<String>,
     world: &World,
 ) -> Vec<Finding> {
-    // A node that has joined no longer needs this address.
-    let join = args.join_address().cloned().filter(|_| members.is_empty());
+    // A node that has joined no longer needs these addresses.
+    let join = if members.is_empty() { args.join_addresses() } else { &[] }.iter().cloned();
     let members = members.into_iter().filter(|(id, _)| *id != args.id);
     let targets = members.map(|(id, address)| ("member", format!("node {id} at {address}"), address));
     let targets =

@@ -19,16 +19,8 @@ pub(super) fn socket_unit(host: &str) -> String {
     SOCKET_UNIT.replace("0.0.0.0", wildcard(host))
 }
 
-/// The way in which a new node finds the others.
-#[derive(Clone, Copy)]
-pub(super) struct Join<'a> {
-    /// The key of the setting that names `host`.
-    pub(super) setting: &'static str,
-    pub(super) host: &'a str,
-}
-
-/// Returns the `raftmq.toml` of a node, which founds the group unless it joins at another host.
-pub(super) fn settings(plan: &Plan, id: u64, join: Option<Join<'_>>) -> String {
+/// Returns the `raftmq.toml` of a node, which founds the group unless `join` names the setting with which it finds the others.
+pub(super) fn settings(plan: &Plan, id: u64, join: Option<&str>) -> String {
     let Plan { cluster, broker_name, hosts, .. } = plan;
     let host = &hosts[&id];
     let any = wildcard(host);
@@ -41,11 +33,14 @@ pub(super) fn settings(plan: &Plan, id: u64, join: Option<Join<'_>>) -> String {
             "# This port changes the broker group without a password: admit only operators, monitoring and the other nodes.\n"
         }
     };
+    let others: Vec<_> =
+        hosts.values().filter(|other| *other != host).map(|other| format!("{other}:8081")).collect();
+    let others = others.join(",");
     let group = match join {
-        Some(Join { setting, host: member }) => format!(
+        Some(setting) => format!(
             "raft_advertise = \"{host}:10912\"\n\n\
-             # The first start asks this node for the broker group's settings. Any running node will do.\n\
-             {setting} = \"{member}:8081\"\n"
+             # The first start asks these nodes for the broker group's settings. One that runs is enough.\n\
+             {setting} = \"{others}\"\n"
         ),
         None => format!(
             "\n# The rest is the same on all nodes.\n\

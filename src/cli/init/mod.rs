@@ -1,4 +1,4 @@
-//! `raftmq init`: writes the files for each host of a new group, or for a further host of that group.
+//! `raftmq init`: writes the files for each host of a new group, and adds or removes hosts later.
 
 #![expect(clippy::disallowed_methods, reason = "writes ordinary files for an operator")]
 
@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use raftmq_admin::is_plain_name;
 
-use self::files::Join;
 use self::plan::{Plan, SharedAddress, host_of, ip_of};
+use self::steps::Occasion;
 use crate::config::values::client_address;
 use crate::output::print_line;
 use crate::security::secret_file::{new_secret, write_private};
@@ -33,7 +33,7 @@ const NEW_GROUP_FLAGS: [&str; 8] =
 pub(crate) struct InitArgs {
     /// For each host, the name or IP address at which clients and the other hosts reach it. A cluster of three hosts keeps
     /// working if one fails, and a cluster of five keeps working if two fail
-    #[arg(required_unless_present = "add")]
+    #[arg(required_unless_present_any = ["add", "remove"])]
     #[arg(value_name = "HOST", value_delimiter = ',', value_parser = parse_host)]
     hosts: Vec<String>,
     /// The directory to create, with a folder for each host
@@ -68,6 +68,10 @@ pub(crate) struct InitArgs {
     /// Add this host to the broker group whose files are already in --out
     #[arg(long, value_name = "HOST", value_parser = parse_host, conflicts_with_all = NEW_GROUP_FLAGS)]
     add: Option<String>,
+    /// Take this host out of the files in --out, after its node has left the cluster
+    #[arg(long, value_name = "HOST", value_parser = parse_host, conflicts_with_all = NEW_GROUP_FLAGS)]
+    #[arg(conflicts_with_all = ["add", "replace", "join_cluster", "id"])]
+    remove: Option<String>,
     /// The old host that the added host replaces
     #[arg(long, value_name = "HOST", value_parser = parse_host, requires = "add", conflicts_with = "hosts")]
     replace: Option<String>,
@@ -122,9 +126,10 @@ pub(crate) fn run(args: &InitArgs, now_ms: i64) -> anyhow::Result<()> {
 
 /// Returns the text for the operator.
 fn write_files(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
-    match &args.add {
-        Some(host) => add_host(args, host, now_ms),
-        None => create_group(args, now_ms),
+    match (&args.add, &args.remove) {
+        (Some(host), _) => add_host(args, host, now_ms),
+        (None, Some(host)) => remove_host(&args.out, host),
+        (None, None) => create_group(args, now_ms),
     }
 }
 
@@ -136,6 +141,7 @@ fn create_group(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
         secure: args.secure,
         address: args.shared_address(),
         hosts: (1..).zip(args.hosts.clone()).collect(),
+        last_removed_id: 0,
     };
     plan.check()?;
     let is_used = fs::read_dir(out).is_ok_and(|mut entries| entries.next().is_some());
@@ -168,7 +174,7 @@ fn create_group(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
     Ok(format!(
         "{text}\nCopy each folder to its host, {}{}\nThe broker group is created once all hosts run. {}",
         steps::start_node(&plan, &node_dir(out, 1)),
-        steps::start_address(&plan, out, false),
+        steps::start_address(&plan, out, Occasion::Founding),
         steps::configure_clients(&plan)
     ))
 }
@@ -176,7 +182,7 @@ fn create_group(args: &InitArgs, now_ms: i64) -> anyhow::Result<String> {
 fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> {
     let out = &args.out;
     let mut plan = Plan::read(out)?;
-    let last_id = plan.hosts.keys().copied().max().unwrap_or(0);
+    let last_id = plan.hosts.keys().copied().fold(plan.last_removed_id, u64::max);
     let id = args.id.map_or(last_id.saturating_add(1), |id| id.get().into());
     ensure!(
         last_id < id && id <= u16::MAX.into(),
@@ -191,14 +197,7 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
         if args.join_cluster { "cluster rebalance".to_owned() } else { format!("member add {id}") };
     let mut cleanup = String::new();
     if let Some(lost) = &args.replace {
-        let lost_id = plan.node_at(lost).with_context(|| {
-            format!(
-                "cannot replace this host, because {lost} is not in the broker group: give --replace one \
-                 of {:?}",
-                plan.hosts.values()
-            )
-        })?;
-        plan.hosts.remove(&lost_id);
+        let lost_id = plan.remove(lost, "replace")?;
         change = format!("member replace {lost_id} {id}");
         if lost != host {
             cleanup = format!(
@@ -232,17 +231,34 @@ fn add_host(args: &InitArgs, host: &str, now_ms: i64) -> anyhow::Result<String> 
         folder.write_certificate(&dir, &format!("node-{id}"), &plan.certified_hosts(host), now_ms)?;
         write_private(&dir.join("acl.key"), &acl_key)?;
     }
-    let join = Join { setting: if args.join_cluster { "join_cluster" } else { "join" }, host: member };
+    let join = if args.join_cluster { "join_cluster" } else { "join" };
     let result = if args.join_cluster { "the replicas are spread evenly" } else { "it votes" };
     write_node(&dir, host, &files::settings(&plan, id, Some(join)), &secret)?;
     write_group(&plan, out)?;
     Ok(format!(
-        "Copy {} to {host}, {}\nThe node joins at {member}, which must run. \
+        "Copy {} to {host}, {}\nThe node joins at any other host that runs. \
          Then run this here, which returns once {result}:\n\n  \
          {login}raftmq {change} --addr {member}:8081\n{cleanup}{}\n{}",
         dir.display(),
         steps::start_node(&plan, &dir),
-        steps::start_address(&plan, out, true),
+        steps::start_address(&plan, out, Occasion::Addition),
+        steps::configure_clients(&plan)
+    ))
+}
+
+fn remove_host(out: &Path, host: &str) -> anyhow::Result<String> {
+    let mut plan = Plan::read(out)?;
+    let id = plan.remove(host, "remove")?;
+    let member = plan.hosts.values().next().context("cannot remove the only host: add another one first")?;
+    write_group(&plan, out)?;
+    Ok(format!(
+        "{host} is no longer in the files. Unless you have done so, move its replicas away first:\n\n  \
+         raftmq cluster decommission {id} --addr {member}:8081\n\n\
+         Then run this on {host} before you delete its data, because emptied nodes can found a second cluster:\n\n  \
+         systemctl disable --now raftmq.socket raftmq.service\n\n\
+         Delete /etc/raftmq there, and {} here, as both have the cluster's secret.\n{}\n{}",
+        node_dir(out, id).display(),
+        steps::start_address(&plan, out, Occasion::Removal),
         steps::configure_clients(&plan)
     ))
 }

@@ -20,6 +20,9 @@ pub(super) struct Plan {
     pub(super) address: Option<SharedAddress>,
     /// The host of each node, as it is written before a port.
     pub(super) hosts: BTreeMap<u64, String>,
+    /// The highest id of a removed host, so that no new host gets it.
+    #[serde(default)]
+    pub(super) last_removed_id: u64,
 }
 
 /// The one address at which clients reach all nodes.
@@ -67,6 +70,7 @@ impl Plan {
             hosts: hosts.collect(),
             secure: out.join("node-1/acl.key").exists(),
             address: None,
+            last_removed_id: 0,
             cluster: args.cluster,
             broker_name: args.broker_name,
         })
@@ -109,6 +113,17 @@ impl Plan {
             }
         }
         Ok(())
+    }
+
+    /// Removes the host that the flag `--verb` names, and returns its id.
+    pub(super) fn remove(&mut self, host: &str, verb: &str) -> anyhow::Result<u64> {
+        let id = self.node_at(host).with_context(|| {
+            let hosts = self.hosts.values();
+            format!("cannot {verb} this host, because {host} is not in the broker group: give --{verb} one of {hosts:?}")
+        })?;
+        self.hosts.remove(&id);
+        self.last_removed_id = self.last_removed_id.max(id);
+        Ok(id)
     }
 
     pub(super) fn node_at(&self, host: &str) -> Option<u64> {

@@ -5,6 +5,14 @@ use std::path::Path;
 use super::plan::{Plan, SharedAddress};
 use crate::security::setup::NODE_FILES;
 
+/// The reason for which the files were written.
+#[derive(Clone, Copy)]
+pub(super) enum Occasion {
+    Founding,
+    Addition,
+    Removal,
+}
+
 /// Returns the commands that start a node from its folder `dir`.
 pub(super) fn start_node(plan: &Plan, dir: &Path) -> String {
     let files = NODE_FILES.iter().filter(|(_, file)| dir.join(file).exists());
@@ -24,7 +32,7 @@ pub(super) fn start_node(plan: &Plan, dir: &Path) -> String {
 }
 
 /// Returns the steps that set up or update the group's address, or the cost of having none.
-pub(super) fn start_address(plan: &Plan, out: &Path, adds_host: bool) -> String {
+pub(super) fn start_address(plan: &Plan, out: &Path, occasion: Occasion) -> String {
     let install = |tool: &str, files: &str| {
         format!(
             "\n  install -m 644 {files} /etc/{tool}/\n  \
@@ -35,9 +43,9 @@ pub(super) fn start_address(plan: &Plan, out: &Path, adds_host: bool) -> String 
     match &plan.address {
         None if plan.hosts.len() < 3 => String::new(),
         None => {
-            let remedy = match adds_host {
-                true => "see docs/reference/one-address.md",
-                false => "run `init` with --balancer or --floating instead",
+            let remedy = match occasion {
+                Occasion::Addition | Occasion::Removal => "see docs/reference/one-address.md",
+                Occasion::Founding => "run `init` with --balancer or --floating instead",
             };
             format!(
                 "\nWhen the leader's host is lost, sends can fail for 30 s or more, because clients keep \
@@ -46,12 +54,16 @@ pub(super) fn start_address(plan: &Plan, out: &Path, adds_host: bool) -> String 
             )
         }
         Some(SharedAddress::Floating { .. }) => {
-            let order = match adds_host {
-                true => {
+            let order = match occasion {
+                Occasion::Addition => {
                     "\nThe keepalived files of all hosts have changed. Install the file on the new host \
                      last, because otherwise the new host also takes the virtual IP."
                 }
-                false => "",
+                Occasion::Removal => {
+                    "\nThe keepalived files of all hosts have changed. Disable keepalived on the removed host \
+                     first, because otherwise that host also takes the virtual IP."
+                }
+                Occasion::Founding => "",
             };
             let commands = install("keepalived", "keepalived.conf");
             format!(

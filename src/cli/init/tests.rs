@@ -117,7 +117,7 @@ fn replaced_host_leaves_the_files_of_a_floating_address() {
     assert!(text.contains("name servers: 10.0.0.99:9876\n") && !text.contains("30 s"), "{text}");
     let text = init(&out, "--add 10.0.0.4 --replace 10.0.0.1").unwrap();
     assert!(text.contains("raftmq member replace 1 4 --addr 10.0.0.2:8081"), "{text}");
-    assert_eq!(checked_settings(&out, 4).join.as_deref(), Some("10.0.0.2:8081"));
+    assert_eq!(checked_settings(&out, 4).join.unwrap(), ["10.0.0.2:8081", "10.0.0.3:8081"]);
     for id in 2..=4 {
         assert_eq!(checked_settings(&out, id).advertise.as_deref(), Some("10.0.0.99:10911"));
         let file = read(&out, &format!("node-{id}/keepalived.conf"));
@@ -161,7 +161,10 @@ fn host_joins_the_cluster_unless_the_address_floats() {
     init(&out, &format!("{HOSTS} --balancer 10.0.0.99")).unwrap();
     let text = init(&out, "--add 10.0.0.4 --join-cluster").unwrap();
     assert!(text.contains("raftmq cluster rebalance --addr 10.0.0.1:8081"), "{text}");
-    assert_eq!(checked_settings(&out, 4).join_cluster.as_deref(), Some("10.0.0.1:8081"));
+    assert_eq!(
+        checked_settings(&out, 4).join_cluster.unwrap(),
+        ["10.0.0.1:8081", "10.0.0.2:8081", "10.0.0.3:8081"]
+    );
     let file = read(&out, "balancer/haproxy.cfg");
     let (first, last) = checked_settings(&out, 4).group_ports().unwrap();
     assert!(file.contains(&format!("bind 0.0.0.0:{}-{last}\n", first - 2)), "{file}");
@@ -202,6 +205,9 @@ fn wrong_addresses_and_additions_write_nothing() {
         ("a b --replace a", "cannot be used with"),
         ("--add d --secure", "cannot be used with"),
         ("--add a", "in the broker group already"),
+        ("--remove a", "the only host"),
+        ("--remove c", "give --remove one of"),
+        ("--remove a --add d", "cannot be used with"),
         ("--add d --id 1", "above 1"),
         ("--add d --replace c", "not in the broker group"),
         ("--add d --replace a", "no host would be left"),
@@ -209,5 +215,31 @@ fn wrong_addresses_and_additions_write_nothing() {
         let error = init(&out, line).unwrap_err().to_string();
         assert!(error.contains(cause), "{line}: {error}");
         assert_eq!(fs::read_dir(out.path()).unwrap().count(), 2, "{line}");
+    }
+}
+
+#[test]
+fn removed_host_leaves_all_files_and_its_id_stays_unused() {
+    for address in ["", " --balancer 10.0.0.99 --secure", " --floating 10.0.0.99 --interface ens3"] {
+        let out = TempDir::new().unwrap();
+        init(&out, &format!("{HOSTS}{address}")).unwrap();
+        for id in [1, 3] {
+            let text = init(&out, &format!("--remove 10.0.0.{id}")).unwrap();
+            assert!(
+                text.contains("systemctl disable") && !text.contains(&format!("10.0.0.{id}:9876")),
+                "{text}"
+            );
+            fs::remove_dir_all(node_dir(out.path(), id)).unwrap();
+        }
+        let shared = ["balancer/haproxy.cfg", "node-2/keepalived.conf", "group.json"];
+        for text in shared.iter().flat_map(|file| fs::read_to_string(out.path().join(file))) {
+            assert_eq!(
+                [1, 2, 3].map(|id| text.contains(&format!("10.0.0.{id}"))),
+                [false, true, false],
+                "{text}"
+            );
+        }
+        init(&out, "--add 10.0.0.4").unwrap();
+        assert_eq!(checked_settings(&out, 4).join.unwrap(), ["10.0.0.2:8081"]);
     }
 }
