@@ -466,6 +466,7 @@ layout-has-no-leader-so-its = { $name } has no leader, so its replicas stay as t
 layout-is-deleted-with-its-when = { $broker } is deleted with its { $messages } when all consumer groups have consumed them. This includes messages that no consumer group reads.
 layout-its-members-to-stop = its members to stop
 layout-leader-of = a leader of { $broker }
+layout-left-to-do-on-host = Afterwards, disable the service on the host of node { $node } before you delete its data: `systemctl disable --now raftmq.socket raftmq.service`. Emptied nodes that start again can found a second cluster. Also take the host out of the load balancer; `raftmq init --remove HOST` writes the new files.
 layout-make-node-leader-of = Make node { $node } the leader of { $broker }
 layout-mark-end-of-old-messages = Mark the end of the old messages of these topics
 layout-mark-end-of-old-messages-label = Mark the end of the old messages

@@ -604,6 +604,7 @@ layout-has-no-leader-so-its = { $name } 没有主节点，其副本保持不变�
 layout-is-deleted-with-its-when = 所有消费者组消费完毕后，{ $broker } 及其 { $messages } 将被删除。其中包括没有任何消费者组读取的消息。
 layout-its-members-to-stop = 其成员停止
 layout-leader-of = { $broker } 的主节点
+layout-left-to-do-on-host = 完成后，请先在节点 { $node } 的主机上禁用服务，再删除其数据：`systemctl disable --now raftmq.socket raftmq.service`。清空数据的节点再次启动时，可能创建出第二个集群。另请将该主机移出负载均衡器；`raftmq init --remove HOST` 会生成新的配置文件。
 layout-make-node-leader-of = 将节点 { $node } 设为 { $broker } 的 Leader
 layout-mark-end-of-old-messages = 标记这些主题旧消息的终点
 layout-mark-end-of-old-messages-label = 标记旧消息的终点

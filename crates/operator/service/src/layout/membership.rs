@@ -53,6 +53,12 @@ impl Membership {
         self.seats.iter().filter(|(_, seat)| seat.votes).map(|(node, _)| *node).collect()
     }
 
+    /// Returns the nodes that are meant to vote, and do not yet.
+    pub(super) fn awaited_voters(&self) -> impl Iterator<Item = u64> {
+        let wanted = self.desired_roles.iter().filter(|(_, role)| **role == DesiredRole::Voter);
+        wanted.map(|(node, _)| *node).filter(|node| !self.votes(*node))
+    }
+
     pub(super) fn votes(&self, node: u64) -> bool {
         self.seats.get(&node).is_some_and(|seat| seat.votes)
     }

@@ -130,6 +130,7 @@ impl Survey {
             }
             Intention::Decommission { node, may_lose_replicas } => {
                 last_tasks = planner.decommission(*node, *may_lose_replicas)?;
+                notes.push(tr!("layout-left-to-do-on-host", node));
                 let name_server = self.layout.nodes.get(node).and_then(|record| record.name_server.as_ref());
                 notes.extend(
                     name_server.map(|address| tr!("layout-remove-name-server-from-settings", address)),
@@ -297,13 +298,21 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Gives restored broker groups their voters back, and spreads all voters. Returns the tasks that add missing learners.
+    /// Gives restored broker groups their voters back, and spreads all voters. Returns the tasks that add missing learners
+    /// and withdraw outdated orders.
     fn rebalance(&mut self, notes: &mut Vec<String>) -> Vec<Task> {
         let mut tasks = Vec::new();
-        for (broker, group) in
-            self.layout.live_groups().filter(|(name, _)| self.survey.memberships.contains_key(*name))
-        {
-            let planned = self.balance.groups.get(broker).map_or(0, |replicas| replicas.nodes.len());
+        for (broker, group) in self.layout.live_groups() {
+            let Some(membership) = self.survey.memberships.get(broker) else { continue };
+            // A restored log still has the orders that once added nodes. Each would become a surplus voter at its return.
+            let (joining, absent): (Vec<_>, Vec<_>) = membership
+                .awaited_voters()
+                .filter(|_| group.former_voter_count > 0)
+                .partition(|node| self.survey.up.contains(node));
+            let withdraw = |node| Task::OfGroup(broker.clone(), GroupTask::Remove { node, successor: None });
+            tasks.extend(absent.into_iter().map(withdraw));
+            let planned =
+                joining.len() + self.balance.groups.get(broker).map_or(0, |replicas| replicas.nodes.len());
             if (planned..group.former_voter_count).any(|_| self.balance.add_replica(broker).is_none()) {
                 notes.push(tr!(
                     "layout-needs-more-nodes-to-get",

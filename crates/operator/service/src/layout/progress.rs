@@ -122,7 +122,8 @@ impl Layout {
                 Task::Job(job) => memory.take_job(&change, index, job, now),
                 Task::Forget(_) if change.is_cancelled => Ends(StepState::Cancelled),
                 Task::Forget(node) => {
-                    self.former_nodes.extend(self.nodes.remove_entry(node));
+                    // A node that was lost before the first layout has no record, and must not return either.
+                    self.former_nodes.insert(*node, self.nodes.remove(node).unwrap_or_default());
                     Ends(StepState::Done)
                 }
                 Task::OfGroup(broker, task) => Round {

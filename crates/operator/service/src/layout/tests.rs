@@ -412,3 +412,26 @@ fn restored_home_knows_no_node_of_its_original() {
     assert!(restored.nodes.is_empty() && restored.groups.values().all(|group| group.nodes.is_empty()));
     assert_eq!(restored.groups["broker-1"].slot, cluster.layout.groups["broker-1"].slot);
 }
+
+#[test]
+fn node_that_was_lost_before_the_first_layout_stays_decommissioned() {
+    let mut cluster = Cluster::new(0);
+    cluster.layout.nodes.remove(&3);
+    cluster.down.insert(3);
+    cluster.join(4, 0);
+    cluster.run(Intention::Decommission { node: 3, may_lose_replicas: false });
+    assert!(cluster.layout.former_nodes.contains_key(&3));
+}
+
+#[test]
+fn rebalance_after_a_restore_withdraws_the_orders_for_absent_nodes() {
+    let mut cluster = Cluster::new(0);
+    cluster.layout.follow(&cluster.groups);
+    let desired_roles = [(4, DesiredRole::Voter)].into();
+    let restored = Membership { group_id: "restored".into(), desired_roles, ..founded(&[1].into()) };
+    cluster.groups.insert(HOME.into(), restored);
+    cluster.down.insert(4);
+    cluster.voters_min = 1;
+    cluster.run(Intention::Rebalance { replicas_min: 0 });
+    assert_eq!(cluster.groups[HOME].wanted_nodes(), [1, 2, 3].into());
+}
