@@ -266,10 +266,14 @@ impl MemberLogins<'_> {
         let is_outdated = missed.is_some()
             || self.member.running().is_ok_and(|running| running.server.has_unchecked_users());
         let last_known = self.member.config().stand_in_users.get().filter(|known| known.version() > 0);
+        let is_complete = self
+            .member
+            .running()
+            .map_or(found.is_complete(), |running| running.server.is_whole_cluster(found));
         let doubtful = match (found.answered.get(self.member.name()), last_known) {
             (Some(of_leader), _) if !is_outdated => return of_leader.clone(),
             (_, Some(last_known)) => last_known,
-            (Some(outdated), None) if found.is_complete() => outdated.clone(),
+            (Some(outdated), None) if is_complete => outdated.clone(),
             (_, None) if self.member.is_idle() => self.users_of_other_group(found),
             (_, None) => self.users_on_disk(),
         };

@@ -68,7 +68,7 @@ impl Placement {
 
     /// Returns the members with which the node starts. They do not run yet.
     pub(super) async fn first_members(&mut self) -> anyhow::Result<MemberSet> {
-        self.announce_name_servers();
+        self.announce_layout();
         if let Err(error) = self.delete(self.unneeded_data()).await {
             tracing::warn!(event = "disk-failure", "{error:#}");
         }
@@ -122,7 +122,7 @@ impl Placement {
     async fn follow(&mut self, layout: Option<Layout>, members: &MemberSet) -> anyhow::Result<()> {
         let stored = self.file.clone();
         self.file.layout = layout;
-        self.announce_name_servers();
+        self.announce_layout();
         let mut unneeded = self.unneeded_data();
         for member in members.placed().iter() {
             let name = member.name();
@@ -178,12 +178,14 @@ impl Placement {
         Ok(())
     }
 
-    fn announce_name_servers(&self) {
+    fn announce_layout(&self) {
         let Some(layout) = &self.file.layout else { return };
         let present: BTreeSet<_> =
             layout.nodes.values().filter_map(|node| node.name_server.clone()).collect();
         let former: BTreeSet<_> =
             layout.former_nodes.values().filter_map(|node| node.name_server.clone()).collect();
+        let groups = layout.live_groups().map(|(name, _)| name.clone()).collect();
+        self.resources.process.user_lookup().set_layout_groups(groups);
         self.resources.process.set_name_servers(ClusterNameServers { former: &former - &present, present });
     }
 

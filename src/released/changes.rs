@@ -94,8 +94,19 @@ fn refusal(Problem { kind, detail }: Problem) -> Response {
 async fn execute<T: Into<Request>>((member, admin): Here, of_broker: impl FnOnce(String) -> T) -> Answer {
     running(&member)?;
     let request = of_broker(member.name().to_owned()).into();
-    let warnings = admin.execute_here(member.name(), request).await.map_err(refusal)?;
-    Ok(match warnings.get(0) {
+    let is_of_users =
+        matches!(request, Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_));
+    let result = admin.execute_here(member.name(), request).await.map_err(refusal)?;
+    let mut warnings = result.as_array().cloned().unwrap_or_default();
+    let others = if is_of_users { admin.other_brokers(member.name()).await } else { Vec::new() };
+    if !others.is_empty() {
+        warnings.push(json!(format!(
+            "This request has changed only {}, and not {}. Use `raftmq user` or /api/v1 to change the whole cluster.",
+            member.name(),
+            others.join(", ")
+        )));
+    }
+    Ok(match warnings.first() {
         Some(_) => Json(json!({ "status": "ok", "warnings": warnings })).into_response(),
         None => ok_response(),
     })

@@ -456,6 +456,66 @@ fn returning_broker_group_that_trusts_its_users_still_refuses_those_that_a_runni
 }
 
 #[test]
+fn returning_broker_group_gets_the_removal_of_the_last_super_user() {
+    let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
+    for change in ["user remove bob --yes", "user set alice --role view --force --yes"] {
+        wait_until(change, || cluster.run(1, change).1.contains("retries the change"));
+    }
+    cluster.start(&[4]);
+    wait_until("the changes", || cluster.json(4, "user show alice --broker broker-b")["role"] == "view");
+    wait_until("the logins", || broker_code(broker_b, &kept) == ACCEPTED);
+    assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);
+}
+
+#[test]
+fn older_path_for_users_names_the_broker_groups_that_it_leaves_out() {
+    let AbsentGroup { cluster, kept, .. } = AbsentGroup::add("");
+    let login = format!("Authorization: Bearer {kept}\r\n");
+    let mut answer = None;
+    wait_until("the leader", || {
+        let change = |node| http(cluster.address(node, PortKind::Admin), "DELETE /users/bob", &login, "");
+        answer = FOUNDERS.into_iter().map(change).find(|answer| answer.status == 200);
+        answer.is_some()
+    });
+    assert!(answer.unwrap().body.contains("only broker-a, and not broker-b"));
+}
+
+#[test]
+fn restored_first_broker_group_checks_its_users_against_one_that_registers_late() {
+    let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
+    cluster.start(&[4]);
+    cluster.succeed(1, "backup backups --broker broker-a");
+    cluster.run(1, "user remove bob --yes");
+    wait_until("the removal", || !cluster.succeed(4, "user list --broker broker-b").contains("bob"));
+    (1..=4).for_each(|node| cluster.kill(node));
+    fs::remove_dir_all(cluster.folder.path("n1")).unwrap();
+    cluster.folder.expect("restore backups --dir n1 --id 1 --broker broker-a", 0, "");
+    let [raft, name_server] = [PortKind::Raft, PortKind::NameServer].map(|kind| cluster.address(1, kind));
+    cluster.spawn(1, &format!("--peers 1={raft} --namesrv {name_server} --segment-size 1MiB"));
+    let broker_a = cluster.client_address(1, 10_911);
+    wait_until("the logins", || broker_code(broker_a, &kept) == ACCEPTED);
+    cluster.start(&[4]);
+    wait_until("the check", || {
+        cluster.succeed(1, "user list --broker broker-a").contains("bob, super user, disabled")
+    });
+    for broker in [broker_a, broker_b] {
+        wait_until("the logins", || {
+            broker_code(broker, &kept) == ACCEPTED && broker_code(broker, &revoked) != ACCEPTED
+        });
+    }
+}
+
+#[test]
+fn node_joins_although_the_first_of_its_addresses_is_gone() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    let [gone, running] = [6, 2].map(|node| cluster.address(node, PortKind::Admin));
+    cluster.spawn(4, &format!("--join-cluster {gone},{running}"));
+    cluster.wait_until_ready(4);
+    assert!(cluster.succeed(2, "cluster decommission 4 --yes").contains("systemctl disable"));
+}
+
+#[test]
 fn returning_broker_group_accepts_no_login_until_the_first_one_has_a_leader() {
     let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
     cluster.kill(3);

@@ -282,6 +282,11 @@ impl BrokerServer {
         self.context.unchecked_restore_ms().is_some()
     }
 
+    /// Returns true if a lookup of users has reached every broker group.
+    pub fn is_whole_cluster(&self, found: &UsersByGroup) -> bool {
+        self.context.is_whole_cluster(found)
+    }
+
     /// Returns true during an ordinary election, in which nobody can change the users.
     pub fn is_between_leaders(&self) -> bool {
         self.context.is_between_leaders()

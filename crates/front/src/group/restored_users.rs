@@ -4,6 +4,7 @@
 use raftmq_raft::GroupId;
 
 use crate::group::group_context::GroupContext;
+use crate::group::user_lookup::UsersByGroup;
 
 impl GroupContext {
     /// Returns the time at which this broker group was restored or recovered, if its users have not been checked since.
@@ -15,5 +16,11 @@ impl GroupContext {
         let group_id: GroupId = self.replica.group().status().group_id?.parse().ok()?;
         let restore_ms = group_id.forced_ms().filter(|_| !group_id.is_copy())?;
         (users.version() > 0 && users.changed_ms() < restore_ms).then_some(restore_ms)
+    }
+
+    /// Returns true if a lookup has reached every broker group. The name servers of a restored first broker group have only
+    /// just started, so its layout has to say which broker groups exist.
+    pub(crate) fn is_whole_cluster(&self, found: &UsersByGroup) -> bool {
+        found.is_complete() && (self.state.layout.get().is_none() || found.covers_layout)
     }
 }

@@ -48,6 +48,8 @@ pub struct UsersByGroup {
     pub(crate) gaps: Vec<String>,
     /// The address of a name server that knows users of this cluster. It remembers them while all broker groups are down.
     pub(crate) name_server_with_users: Option<String>,
+    /// True if this node knows a layout, and all its broker groups have answered.
+    pub(crate) covers_layout: bool,
 }
 
 impl UsersByGroup {
@@ -70,6 +72,7 @@ pub struct UserLookup {
     local_routes: Mutex<BTreeMap<String, LocalRoute>>,
     /// The last answer of each broker group, so that unchanged users are not transferred again.
     last_answers: Mutex<BTreeMap<String, Arc<Directory>>>,
+    layout_groups: Mutex<Option<Vec<String>>>,
 }
 
 impl UserLookup {
@@ -78,6 +81,7 @@ impl UserLookup {
             pool: ConnectionPool::new(network, NAME_SERVER_PATIENCE, REQUESTS_PER_SERVER_MAX),
             local_routes: Mutex::default(),
             last_answers: Mutex::default(),
+            layout_groups: Mutex::default(),
         }
     }
 
@@ -89,6 +93,11 @@ impl UserLookup {
     /// Records that this node no longer has a member of a broker group.
     pub fn forget_local_group(&self, broker_name: &str) {
         self.local_routes.lock().remove(broker_name);
+    }
+
+    /// Records the broker groups that the cluster's layout has.
+    pub fn set_layout_groups(&self, names: Vec<String>) {
+        *self.layout_groups.lock() = Some(names);
     }
 
     pub(crate) fn set_local_route(&self, broker_name: &str, route: LocalRoute) {
@@ -127,6 +136,11 @@ impl UserLookup {
                 Err(reason) => found.gaps.push(reason),
             }
         }
+        found.covers_layout = self
+            .layout_groups
+            .lock()
+            .as_ref()
+            .is_some_and(|names| names.iter().all(|name| found.answered.contains_key(name)));
         self.last_answers.lock().clone_from(&found.answered);
         found
     }

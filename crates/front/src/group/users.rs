@@ -31,6 +31,8 @@ const FIRST_USERS_PAUSE_MAX: Duration = Duration::from_secs(1);
 const FIRST_USERS_PATIENCE: Duration = Duration::from_secs(5);
 /// A change of users waits this long for the end of the users that stand in for the table.
 const STAND_IN_PATIENCE: Duration = Duration::from_millis(500);
+/// Running broker groups register at the name server of a restored node within this time.
+const REGISTRATION_PATIENCE: Duration = Duration::from_secs(2);
 /// Limits the edits in one log entry, and leaves space for the other fields of the change.
 const EDITS_BYTES_MAX: usize = CHANGE_BYTES_MAX - 1024;
 
@@ -176,9 +178,13 @@ impl GroupContext {
             Err(UserChangeError::UsersUnknown(_)) if self.enforced_access().is_none() => {}
             stored => stored?,
         }
-        // A revocation must not wait for a broker group that is lost, so the check uses the groups that answer.
+        // A revocation must not wait long for a broker group that is lost, so the check ends with the groups that answer.
         if self.unchecked_restore_ms().is_some() {
-            turn.disable_outdated_users(&self.look_up_users().await).await?;
+            let began = Instant::now();
+            while !turn.check_restored_users().await? && began.elapsed() < REGISTRATION_PATIENCE {
+                sleep(FIRST_USERS_INTERVAL).await;
+            }
+            turn.end_check().await?;
         }
         turn.edit(lockout, edit).await?;
         drop(turn);
@@ -196,6 +202,10 @@ impl GroupContext {
     /// away its last enabled super user.
     pub(crate) async fn copy_users(&self, source: &str) -> Result<(), UserChangeError> {
         let (turn, edits) = self.edits_towards(source).await?;
+        if lost_last_super_user(&turn.directory(), &edits).is_some() {
+            let to = self.config.broker_name.clone();
+            return Err(UserChangeError::LastSuperUser { from: source.to_owned(), to });
+        }
         turn.propose_in_parts(edits).await?;
         drop(turn);
         self.wait_for_own_users().await;
@@ -203,6 +213,7 @@ impl GroupContext {
     }
 
     /// Like [`Self::copy_users`], but makes only the selected edits, which this broker group has missed. Returns their number.
+    /// The cluster has decided on them already, so they may also take away the last super user.
     pub(crate) async fn copy_some_users(
         &self,
         source: &str,
@@ -221,11 +232,6 @@ impl GroupContext {
         let turn = self.take_user_turn().await?;
         let users = self.look_up_users().await.answered.remove(source).filter(|users| users.version() > 0);
         let users = users.ok_or_else(|| UserChangeError::NoSource(source.to_owned()))?;
-        let has_super_user = |users: &Directory| users.users().any(|user| user.is_super && user.is_enabled);
-        if has_super_user(&turn.directory()) && !has_super_user(&users) {
-            let to = self.config.broker_name.clone();
-            return Err(UserChangeError::LastSuperUser { from: source.to_owned(), to });
-        }
         let edits = turn.directory().edits_towards(&users, turn.key);
         Ok((turn, edits))
     }
@@ -320,18 +326,24 @@ impl UserTurn<'_> {
         Ok(())
     }
 
-    /// Gives a new broker group its first users, or checks the users of a restored one as soon as all groups answer.
+    /// Gives a new broker group its first users, or checks the users of a restored one until all groups have answered.
     async fn settle(&self) -> Result<(), UserChangeError> {
         if self.context.unchecked_restore_ms().is_none() {
             return self.store_first_users().await;
         }
-        let found = self.context.look_up_users().await;
-        if found.is_complete() { self.disable_outdated_users(&found).await } else { Ok(()) }
+        if self.check_restored_users().await? { self.end_check().await } else { Ok(()) }
+    }
+
+    /// Any change with the present date ends the check of restored users.
+    async fn end_check(&self) -> Result<(), UserChangeError> {
+        self.propose(Vec::new()).await
     }
 
     /// Disables the restored users that another broker group may have changed or removed since the backup. They are not
-    /// deleted, because an operator may have created them for this broker group alone.
-    async fn disable_outdated_users(&self, found: &UsersByGroup) -> Result<(), UserChangeError> {
+    /// deleted, because an operator may have created them for this broker group alone. Returns true if all broker groups have
+    /// answered.
+    async fn check_restored_users(&self) -> Result<bool, UserChangeError> {
+        let found = self.context.look_up_users().await;
         let restored = self.directory();
         let kept = restored.without_outdated(found.answered.values().map(Arc::as_ref), self.key);
         let edits = restored.edits_disabling_all_but(&kept);
@@ -342,8 +354,12 @@ impl UserTurn<'_> {
                 "disabling the restored users that differ from those of other broker groups: get the \
                  current users with `raftmq user copy`"
             );
+            // The users keep their date, so that they are still compared with the broker groups that answer later.
+            for part in Edit::split(edits, EDITS_BYTES_MAX) {
+                self.propose_dated(part, restored.changed_ms()).await?;
+            }
         }
-        self.propose_in_parts(edits).await
+        Ok(self.context.is_whole_cluster(&found))
     }
 
     async fn edit(
@@ -372,6 +388,11 @@ impl UserTurn<'_> {
     async fn propose(&self, edits: Vec<Edit>) -> Result<(), UserChangeError> {
         let context = self.context;
         let now_ms = context.message_time_ms().max(context.unchecked_restore_ms().unwrap_or_default());
+        self.propose_dated(edits, now_ms).await
+    }
+
+    async fn propose_dated(&self, edits: Vec<Edit>, now_ms: i64) -> Result<(), UserChangeError> {
+        let context = self.context;
         let change = DirectoryChange { base_version: self.directory().version(), now_ms, edits };
         let change = Change::new::<Users>(&UserCommand::Change(change)).map_err(Error::from)?;
         // A full disk must not keep an operator from revoking a right.

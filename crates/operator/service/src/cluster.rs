@@ -168,6 +168,11 @@ impl Admin {
         Box::pin(member.execute(Call::CommittedEnd)).await.result.ok()?.as_u64()
     }
 
+    /// Returns the other broker groups of the cluster, including those of the layout that are down.
+    pub async fn other_brokers(&self, own: &str) -> Vec<String> {
+        self.brokers.directory(true).await.addresses.into_keys().filter(|name| name != own).collect()
+    }
+
     /// Has this node's member of a broker execute its part of an operation. The caller checks permissions.
     ///
     /// # Errors

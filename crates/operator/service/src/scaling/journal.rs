@@ -154,8 +154,14 @@ pub(crate) async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
 /// Returns the changes of users that any broker group with a leader has missed. The members of the home tell them, and so
 /// does what this node has `remembered`.
 pub(crate) async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>) -> MissedUsers {
-    let Some(circle) = Circle::of(brokers) else { return MissedUsers::default() };
-    let directory = brokers.directory(false).await;
+    let Some(mut circle) = Circle::of(brokers) else { return MissedUsers::default() };
+    // This node's copy of the layout may be from the time when its broker group was still being added.
+    let own = brokers.members.node.members();
+    let running = own.iter().filter_map(|member| brokers.members.running(member.broker_name()));
+    let following = running.filter(|member| member.journal().followed() > 0 && member.name() != circle.home);
+    circle.followers.extend(following.map(|member| member.name().to_owned()));
+    // Only a slow name server may list the members of the home.
+    let directory = brokers.latest_directory().await;
     let revisions = followed_revisions(brokers, &directory, &circle).await;
     let lowest = revisions.iter().copied().min();
     let mut missed = ask_members_of_home(brokers, &directory, &circle, lowest.unwrap_or(u64::MAX)).await;
