@@ -10,7 +10,7 @@ use raftmq_store::StoreError;
 use super::Broker;
 use crate::clients::{Audience, Connection, SubscriptionLookup};
 use crate::consume::filter::Filter;
-use crate::consume::owed::{Backlog, Fate, is_failed_retry, newest_copy_at, origin_of};
+use crate::consume::owed::{Backlog, Fate, may_go_to_relative, newest_copy_at, origin_of};
 use crate::consume::retry_queues::{addressee, is_retry_queue};
 use crate::queue::reader::QueueReader;
 use crate::state::{Family, PopQueue};
@@ -151,10 +151,7 @@ impl<C: Connection> Broker<C> {
                 let Ok(Some(slice)) = reader.unexpired_message(offset) else { continue };
                 let Ok(record) = RecordView::parse(&slice) else { continue };
                 let origin = origin_of(&queue, &record);
-                let may_pass_on = |family: &&Family| {
-                    !(first == group && is_failed_retry(&queue, &record))
-                        && family.may_pass_on(first, &record)
-                };
+                let may_pass_on = |family: &&Family| may_go_to_relative(family, first, &queue, &record);
                 let sharers = family.as_deref().filter(may_pass_on).into_iter().flat_map(Family::sharers);
                 for taker in sharers.chain([first]) {
                     let own = filters

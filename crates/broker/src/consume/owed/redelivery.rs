@@ -15,7 +15,7 @@ use crate::produce::send::{FailedDelivery, origin_topic};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
 use crate::replica::Replica;
-use crate::state::PopQueue;
+use crate::state::{Family, PopQueue};
 
 /// One entry deals with at most this many messages.
 pub(crate) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
@@ -49,9 +49,17 @@ pub(crate) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a
     }
 }
 
-/// Returns false for a message that is no retry, or that became one only because it was deferred.
-pub(crate) fn is_failed_retry(queue: &PopQueue, record: &RecordView<'_>) -> bool {
-    is_retry_queue_of(&queue.group, &queue.topic) && record.reconsume_times() > 0
+/// Returns true if a deferred message may go to another member of a family than `first`, which should get it. A retry stays with
+/// a running member that has failed it.
+pub(crate) fn may_go_to_relative(
+    family: &Family,
+    first: &str,
+    queue: &PopQueue,
+    record: &RecordView<'_>,
+) -> bool {
+    let has_failed =
+        queue.group == first && is_retry_queue_of(first, &queue.topic) && record.reconsume_times() > 0;
+    !has_failed && family.may_pass_on(first, record)
 }
 
 impl Redelivery {

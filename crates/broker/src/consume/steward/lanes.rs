@@ -155,10 +155,10 @@ pub(super) async fn serve_unread_topics<C: Connection>(
     for lane in family.sharers().filter(|member| member != base).collect::<Vec<_>>() {
         // Any other start position is one that only a consumer of the base group can choose.
         for topic in parts.topics_of(lane) {
-            let is_start_known = parts.clients.starts_at_queue_end(lane, &topic.name)
-                || parts.clients.starts_at_first_message(lane, &topic.name);
+            let starts_at_first = parts.clients.starts_at_first_message(lane, &topic.name);
+            let is_start_known = starts_at_first || parts.clients.starts_at_queue_end(lane, &topic.name);
             if is_start_known && leaves_unread(parts, base, &topic.name) {
-                Box::pin(begin_added_topic(parts, leadership, base, lane, &topic)).await?;
+                Box::pin(begin_added_topic(parts, leadership, base, lane, &topic, starts_at_first)).await?;
             }
         }
     }
@@ -182,6 +182,7 @@ async fn begin_added_topic<C: Connection>(
     base: &str,
     lane: &str,
     topic: &Topic,
+    starts_at_first: bool,
 ) -> Result<(), Error> {
     let state = parts.replica.state();
     let known = state.deployments.get(base).unwrap_or_default();
@@ -196,7 +197,7 @@ async fn begin_added_topic<C: Connection>(
         let entry = Entry::command::<Deployments>(Purpose::Consumption, &NamedCommand::Put(known))?;
         leadership.write(entry).in_time().await?;
     }
-    if parts.clients.starts_at_queue_end(lane, &topic.name) {
+    if !starts_at_first {
         return begin_at_lane(parts, leadership, base, lane, topic).await;
     }
     let name = topic.name.clone();

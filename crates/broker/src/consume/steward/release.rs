@@ -12,7 +12,9 @@ use super::parts::StewardParts;
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::deploy::takes_retry;
 use crate::consume::filter::Filter;
-use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, is_failed_retry, origin_of};
+use crate::consume::owed::{
+    Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, may_go_to_relative, origin_of,
+};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::origin_topic;
@@ -134,14 +136,6 @@ struct FirstChoice {
     family: Arc<Family>,
 }
 
-impl FirstChoice {
-    /// A retry stays with a running member that has failed it.
-    fn may_give_up(&self, queue: &PopQueue, record: &RecordView<'_>) -> bool {
-        let has_failed = queue.group == self.name && is_failed_retry(queue, record);
-        !has_failed && self.family.may_pass_on(&self.name, record)
-    }
-}
-
 /// Remembers during one term which deferred messages need not be read again, by their holder and their recipient.
 #[derive(Default)]
 pub(super) struct Releases(BTreeMap<String, BTreeMap<String, Progress>>);
@@ -237,7 +231,9 @@ impl Progress {
             let source = queue.clone();
             let first = in_place_of.clone();
             let choose = move |retries: &Retries, replica: &Replica, record: &RecordView<'_>| {
-                let is_fenced = first.as_ref().is_some_and(|first| !first.may_give_up(&source, record));
+                let is_fenced = first
+                    .as_ref()
+                    .is_some_and(|first| !may_go_to_relative(&first.family, &first.name, &source, record));
                 let mut filters = preferred.get(origin_of(&source, record)).into_iter().flatten();
                 match is_fenced || filters.any(|filter| filter.matches_record(record, &mut 0)) {
                     true => Choice::Keep,
