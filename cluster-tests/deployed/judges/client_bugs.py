@@ -13,7 +13,7 @@ from deployed.judges.violation import Signature, Violation
 
 @dataclass(frozen=True)
 class ClientBug:
-    """A bug has a signature unless the harness avoids it in the way that `remedy` says."""
+    """A bug without a signature excuses nothing: the harness avoids it, or cannot tell it from a fault."""
 
     client: str
     version: str
@@ -55,6 +55,14 @@ CLIENT_BUGS = (
         "If the listener fails a message, all messages of the same pull fail, even unseen ones.",
         "Look for healthy messages among the dead letters, and resend them.",
         fails_unseen_message,
+    ),
+    ClientBug(
+        "C++, as in the Python package `rocketmq`",
+        "up to 1.2.4",
+        "A push consumer commits past a failed message even if it could not send it back. RaftMQ repairs "
+        "this [where it can notice it](../internals/hand-backs.md#what-the-broker-cannot-see), but a busy "
+        "consumer also drops some in a healthy cluster.",
+        "Upgrade the client, or retry inside the listener and never fail a message.",
     ),
     ClientBug(
         "C++ and Go, with remoting",
