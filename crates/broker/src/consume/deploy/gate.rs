@@ -45,14 +45,15 @@ impl Gate {
         }
     }
 
-    /// Returns true if a reader gets no messages for now. `client_id` is called only if the answer depends on it.
+    /// Returns true if a reader gets no messages for now. `client_id` is called only if the answer depends on it. During a
+    /// drain, a reader without an id waits too: after a failover, it may be the drained consumer before its next heartbeat.
     pub(crate) fn is_closed<Id: AsRef<str>>(
         group: &SubscriptionGroup,
         client_id: impl FnOnce() -> Option<Id>,
     ) -> bool {
         let is_draining = || {
             group.draining().next().is_some()
-                && client_id().is_some_and(|own| group.draining().any(|id| id == own.as_ref()))
+                && client_id().is_none_or(|own| group.draining().any(|id| id == own.as_ref()))
         };
         !group.attributes.is_empty() && (group.is_paused() || group.is_ended_lane() || is_draining())
     }

@@ -398,6 +398,9 @@ async fn drained_consumer_keeps_its_queues_until_it_has_finished_its_messages() 
     drained.commit("T", 1).await;
     f.wait_until(|f| f.broker.context.broker.assignable_consumers("G") == ["other"]).await;
     assert!(drained.client.has_nothing_to_pop(false).await);
+    let mut reconnected = Puller { client: f.client().await, group: "G" };
+    assert_eq!(reconnected.pull("T", 1, 0).await, (vec![], 1));
+    assert!(reconnected.client.has_nothing_to_pop(false).await);
     assert_eq!(other.collect("T", 1, 1).await, ["b"]);
     let undrain = GroupChange { undrain: drain.drain, ..GroupChange::new("G") };
     broker.consumer_groups().change_group(&undrain).await.unwrap();
