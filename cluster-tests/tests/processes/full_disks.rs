@@ -165,7 +165,8 @@ fn group_serves_again_when_messages_expire_on_disks_filled_by_others() {
     let mut group =
         start_group(SMALL_DISK_MIB, &["--retention-ms", "1000", "--delete-when", &hour.to_string()]);
     let workload = Workload::start(workload_options(&group)).unwrap();
-    workload.wait_for_acks(4 * SEVERAL_SEGMENTS_ACKS, TIMEOUT).unwrap();
+    // The log has to stay well below 75 % of the disks. Otherwise it expires first, and the other files take its space.
+    workload.wait_for_acks(2 * SEVERAL_SEGMENTS_ACKS, TIMEOUT).unwrap();
     let _disk_fillers = NODE_IDS.map(|id| DiskFiller::fill(group.node(id).dir(), 1 << 20).unwrap());
     // 600 more messages of 8,000 bytes need about 5 MB, more than the free 1 MiB plus the space that the log has preallocated.
     check_group_keeps_serving(&mut group, workload, SEVERAL_SEGMENTS_ACKS);
