@@ -135,6 +135,12 @@ impl TestCluster {
         self.members[old].1.transfer_leadership(None).await;
         self.wait_until(|cluster| cluster.members[old].0.context.leader_term().is_err()).await;
         let new = self.leader().await;
+        // Until the new leader's task for pops has begun, a pop gets an empty answer, which a real client would repeat.
+        while self.members[new].0.context.broker.pop_service().waiting_count("G", "T", None).await.is_err()
+            && self.leader().await == new
+        {
+            tokio::task::yield_now().await;
+        }
         self.client(new).await
     }
 
