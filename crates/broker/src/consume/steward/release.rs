@@ -210,7 +210,12 @@ impl Progress {
         let mut has_more = false;
         for (queue, offsets) in parts.replica.state().deferred.of_group(holder) {
             let mut preferred = BTreeMap::new();
+            let mut end = u64::MAX;
             if let Some(FirstChoice { name, .. }) = in_place_of {
+                // Until the holder has committed past a message, its next consumer may read and take it.
+                if name == holder {
+                    end = parts.replica.state().pops.cursor(&queue).unwrap_or(end);
+                }
                 let origins = match is_retry_queue(&queue.topic) {
                     true => parts.topics_of(name).iter().map(|topic| topic.name.clone()).collect(),
                     false => vec![queue.topic.clone()],
@@ -222,8 +227,11 @@ impl Progress {
             if offsets.count_in(0..rejected.below) > rejected.count || rejected.preferred != preferred {
                 *rejected = Rejected { preferred: preferred.clone(), ..Rejected::default() };
             }
-            let next: Vec<_> =
-                offsets.within(rejected.below..u64::MAX).take(MESSAGES_PER_ENTRY_MAX).collect();
+            let next: Vec<_> = offsets
+                .within(rejected.below..u64::MAX)
+                .take_while(|offset| *offset < end)
+                .take(MESSAGES_PER_ENTRY_MAX)
+                .collect();
             if next.is_empty() {
                 continue;
             }

@@ -161,6 +161,9 @@ async fn percentage_gives_a_message_to_the_side_that_subscribes() {
         producer.store(&["paid", "refund", "other"]).await;
         assert_eq!(sides[owner].pull("T", 1, 0).await, (vec!["paid".into()], 4));
         let retries = ["%RETRY%L", "%RETRY%G"][owner];
+        let early = sides[1 - owner].pull(retries, 0, 2000).await;
+        assert_eq!(early, (vec![], 0), "the owner's next consumer could still take it");
+        sides[owner].commit("T", 4).await;
         assert_eq!(sides[1 - owner].collect(retries, 0, 1).await, ["refund"]);
         f.wait_until(|f| ["G", "L"].map(|group| f.state.deferred.count_of(group)) == [0, 0]).await;
         f.stop().await;
