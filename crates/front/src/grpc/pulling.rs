@@ -62,6 +62,7 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
     let topic = name_of(&queue.topic);
     let filter = request.filter_expression.as_ref();
     let pull = PullRequest {
+        repeats_below: 0,
         connection: call.connection_id,
         group: call.consumer_group(name_of(&request.group), topic).await?,
         topic,

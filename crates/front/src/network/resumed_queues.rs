@@ -53,30 +53,55 @@ impl Position {
 
 /// The queues that a consumer has pulled from their stored offsets over one channel.
 #[derive(Default)]
-pub(crate) struct ResumedQueues(HashMap<QueueKey, Position>);
+pub(crate) struct ResumedQueues {
+    positions: HashMap<QueueKey, Position>,
+    /// The offsets from which the consumer was sent back, until it has reached them again.
+    former: HashMap<QueueKey, u64>,
+}
 
 impl ResumedQueues {
     pub(crate) fn has_group(&self, group: &str) -> bool {
         let group = hash_of(group);
-        self.0.keys().any(|key| key.group == group)
+        self.positions.keys().any(|key| key.group == group)
     }
 
     /// Returns true for the first queue of the channel.
     pub(crate) fn resume(&mut self, key: QueueKey) -> bool {
-        let is_first = self.0.is_empty();
-        if self.0.len() >= RESUMED_QUEUES_MAX {
-            self.0.clear();
+        let is_first = self.positions.is_empty();
+        if self.positions.len() >= RESUMED_QUEUES_MAX {
+            self.positions.clear();
         }
-        self.0.insert(key, Position::default());
+        self.positions.insert(key, Position::default());
         is_first
+    }
+
+    pub(crate) fn rewind(&mut self, key: QueueKey, from: u64) {
+        if self.former.len() >= RESUMED_QUEUES_MAX {
+            self.former.clear();
+        }
+        let former = self.former.entry(key).or_default();
+        *former = from.max(*former);
+    }
+
+    pub(crate) fn is_rewound(&self, key: QueueKey) -> bool {
+        self.former.contains_key(&key)
+    }
+
+    /// Records a pull, and returns the former offset if that is still ahead.
+    pub(crate) fn advance(&mut self, key: QueueKey, offset: u64) -> Option<u64> {
+        let ahead = self.former.get(&key).copied().filter(|former| offset < *former);
+        if ahead.is_none() {
+            self.former.remove(&key);
+        }
+        ahead
     }
 
     /// Judges a pull or a commit, before it changes the `stored` offset.
     pub(crate) fn judge(&mut self, key: QueueKey, stored: Option<u64>, now_ms: u64) -> Belief {
-        let Some(position) = self.0.get_mut(&key) else { return Belief::Doubted };
+        let Some(position) = self.positions.get_mut(&key) else { return Belief::Doubted };
         if position.is_doubted {
             let first = position.samples.pop_front();
-            self.0.remove(&key);
+            self.positions.remove(&key);
             let undone =
                 first.filter(|first| Some(first.stored) < stored && now_ms < first.at_ms + ABANDONED_MS);
             return undone.map_or(Belief::Doubted, |first| Belief::UndoneTo(first.stored));
@@ -91,7 +116,9 @@ impl ResumedQueues {
     /// Stops believing the positions of a consumer group, and its commits of the last seconds.
     pub(crate) fn doubt(&mut self, group: &str, now_ms: u64) {
         let group = hash_of(group);
-        for (_, position) in self.0.iter_mut().filter(|(key, own)| key.group == group && !own.is_doubted) {
+        for (_, position) in
+            self.positions.iter_mut().filter(|(key, own)| key.group == group && !own.is_doubted)
+        {
             position.expire(now_ms);
             position.is_doubted = true;
         }

@@ -158,6 +158,14 @@ impl Gate {
         }
     }
 
+    /// Returns true if a reader's own messages can reach it as retries.
+    pub(crate) fn can_defer(&self, Reading { group, topic, queue_id, .. }: Reading<'_>) -> bool {
+        let kind = QueueKind::of(self.replica.state(), topic, queue_id);
+        !matches!(kind, QueueKind::LiteTopic | QueueKind::LightQueue)
+            && group.retry_queues > 0
+            && self.deferral(&group.name) == Verdict::Defer
+    }
+
     /// Until an upgrade is finished, retries are not filtered, because one that nobody takes would block its queue.
     fn sieve_of_retries(&self, group: &str, filter: RetryFilter) -> Sieve {
         Sieve { retries: self.is_upgraded().then(|| (filter, self.deferral(group))), ..Sieve::default() }

@@ -69,16 +69,18 @@ pub(crate) struct Sieve {
     pub(super) ignores_lanes: bool,
     /// Set for a retry queue, together with the verdict for the retries that the reader does not take.
     pub(super) retries: Option<(RetryFilter, Verdict)>,
+    /// Below this offset, the reader defers the messages that it would take.
+    pub(crate) defers_below: u64,
 }
 
 impl Sieve {
     pub(crate) fn none() -> &'static Self {
-        static NONE: Sieve = Sieve { rivals: None, ignores_lanes: false, retries: None };
+        static NONE: Sieve = Sieve { rivals: None, ignores_lanes: false, retries: None, defers_below: 0 };
         &NONE
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.rivals.is_none() && self.retries.is_none() && !self.ignores_lanes
+        self.rivals.is_none() && self.retries.is_none() && !self.ignores_lanes && self.defers_below == 0
     }
 
     pub(crate) fn ignores_lanes(&self) -> bool {

@@ -777,7 +777,11 @@ impl PullService {
             Err(obstacle) => return RecheckResult::Answered(held.refuse(obstacle.into())),
         };
         *work += found.work;
-        if reader == ReadRole::Leader && !found.deferred.is_empty() {
+        // A superseded pull would defer what the queue's new consumer takes, so its client is told to repeat it.
+        if reader == ReadRole::Leader
+            && !found.deferred.is_empty()
+            && !self.validator.is_superseded(&held.valid_pull)
+        {
             self.defer_and_answer(held, found);
             return RecheckResult::Released;
         }

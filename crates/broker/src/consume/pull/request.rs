@@ -44,6 +44,8 @@ pub struct PullRequest<'a> {
     pub commit_offset: Option<i64>,
     /// The time for which the pull may wait for a message if there is none (long polling).
     pub hold: Duration,
+    /// The consumer has had the messages below this offset before. If possible, it gets them again as retries.
+    pub repeats_below: u64,
 }
 
 /// The filter of a pull: that of its consumer's subscription, or one in the request.
@@ -104,6 +106,7 @@ pub(super) struct ValidPull {
     /// True if the consumers of the consumer group broadcast.
     pub(super) is_broadcast: bool,
     denied: DeniedTopics,
+    repeats_below: u64,
     /// The version of the subscription that the client uses; `None` if the request contains the filter.
     pub(super) version: Option<i64>,
 }
@@ -206,7 +209,8 @@ impl PullValidator {
         let messages_max = self.dynamic_config.current().pull_messages_max();
         let reading = Reading { group: &group, topic: pull.topic, queue_id, filter: &filter };
         Ok(ValidPull {
-            sieve: self.sieve_of(reading, audience.as_ref()),
+            sieve: self.sieve_of(reading, audience.as_ref(), pull.repeats_below),
+            repeats_below: pull.repeats_below,
             is_broadcast: audience.as_ref().is_some_and(Audience::is_broadcasting),
             group,
             topic,
@@ -236,7 +240,7 @@ impl PullValidator {
                 None => Ok(valid_pull.filter.clone()),
             })?;
         (valid_pull.group, valid_pull.topic, valid_pull.filter) = (group, topic, filter);
-        valid_pull.sieve = self.sieve_of(valid_pull.reading(), audience.as_ref());
+        valid_pull.sieve = self.sieve_of(valid_pull.reading(), audience.as_ref(), valid_pull.repeats_below);
         valid_pull.is_broadcast = audience.as_ref().is_some_and(Audience::is_broadcasting);
         Ok(reader)
     }
@@ -260,8 +264,25 @@ impl PullValidator {
             .or_else(|| version.is_none().then(Audience::default))
     }
 
-    fn sieve_of(&self, reading: Reading<'_>, audience: Option<&Audience>) -> Option<Box<Sieve>> {
-        Some(self.gate.sieve_of_pull(reading, audience?)).filter(|sieve| !sieve.is_empty()).map(Box::new)
+    fn sieve_of(
+        &self,
+        reading: Reading<'_>,
+        audience: Option<&Audience>,
+        repeats_below: u64,
+    ) -> Option<Box<Sieve>> {
+        let mut sieve =
+            audience.map(|audience| self.gate.sieve_of_pull(reading, audience)).unwrap_or_default();
+        if repeats_below > 0 && self.gate.can_defer(reading) {
+            sieve.defers_below = repeats_below;
+        }
+        (!sieve.is_empty()).then(|| Box::new(sieve))
+    }
+
+    /// Returns true if another connection has pulled the queue since this pull arrived. Its consumer has then probably lost the
+    /// queue, as no client can cancel a pull.
+    pub(super) fn is_superseded(&self, pull: &ValidPull) -> bool {
+        let last = self.traffic.last_pull(&pull.group.name, &pull.topic.name, pull.queue_id);
+        last.is_some_and(|last| last.connection != pull.connection)
     }
 
     /// Checks the permissions, the topic and the queue in the same order as RocketMQ, so that clients get the same error.

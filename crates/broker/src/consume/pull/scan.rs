@@ -275,7 +275,8 @@ fn collect_messages(
                         .map_or(Verdict::Pass, |record| judge.verdict(&record, &mut found.work)),
                 },
             };
-            match verdict {
+            let is_diverted = verdict == Verdict::Take && offset < search.sieve.defers_below;
+            match if is_diverted { Verdict::Defer } else { verdict } {
                 Verdict::Take if source.take(offset, unit, &mut found.taken)? => {
                     bytes += size;
                     found.messages += 1;

@@ -23,7 +23,7 @@ use crate::network::shares::{Budget, Claim};
 use crate::remoting::hand_backs::is_old_cpp;
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
-use crate::remoting::handlers::rewinds::{DoubtedPosition, name_store_host};
+use crate::remoting::handlers::rewinds::{DoubtedPosition, former_position, name_store_host};
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -80,7 +80,9 @@ pub(crate) async fn serve_pull(
         return Ok(());
     }
     let is_old_cpp = is_old_cpp(command);
+    let mut repeats_below = 0;
     if is_old_cpp {
+        repeats_below = former_position(channel, &header).unwrap_or(0);
         // After it has gone back, the client still commits its former position for a moment.
         header.commit_offset = header.commit_offset.min(header.queue_offset);
     }
@@ -111,7 +113,7 @@ pub(crate) async fn serve_pull(
     };
     let began_ms = context.process.uptime_ms();
     let denied = denied_topics(context, channel, command, &header.topic);
-    let pull = pull_request_from_header(channel, &header, group, denied);
+    let pull = pull_request_from_header(channel, &header, group, denied, repeats_below);
     let (outcome, work) =
         pull_within_share(context, channel.account(), pull, &mut before_waiting, waiter).await?;
     if let PullOutcome::Answered(result) = outcome {
@@ -130,6 +132,7 @@ fn pull_request_from_header<'a>(
     header: &'a PullHeader<'_>,
     group: Arc<SubscriptionGroup>,
     denied: DeniedTopics,
+    repeats_below: u64,
 ) -> PullRequest<'a> {
     let is = |flag| header.sys_flag & flag != 0;
     let hold_ms = if is(pull_flag::SUSPEND) { header.suspend_timeout_ms } else { 0 };
@@ -139,6 +142,7 @@ fn pull_request_from_header<'a>(
         topic: &header.topic,
         queue_id: header.queue_id,
         offset: header.queue_offset,
+        repeats_below,
         max_messages: header.max_msg_nums,
         max_bytes: header.max_msg_bytes,
         filter: if is(pull_flag::SUBSCRIPTION) {

@@ -4,6 +4,9 @@
 //! position in a queue only after it has pulled from the stored offset over the same channel. A new connection and a new leader
 //! both mean a new channel. The client addresses a send-back to the store host in its message, so that has to be the
 //! address from which it pulls.
+//!
+//! The messages up to its former position come again as retries. The client tracks messages by their offsets, so the end of a
+//! first delivery would also commit a second one from the same queue.
 
 use std::net::SocketAddr;
 
@@ -77,7 +80,11 @@ impl<'a> DoubtedPosition<'a> {
         }
         match self.stored.map(u64::cast_signed).filter(|stored| *stored < pull.queue_offset) {
             // Only a push consumer that shares its queues commits with its pulls.
-            Some(stored) => (pull.sys_flag & pull_flag::COMMIT_OFFSET != 0).then_some(stored),
+            Some(_) if pull.sys_flag & pull_flag::COMMIT_OFFSET == 0 => None,
+            Some(stored) => {
+                self.channel.resumed_queues.lock().rewind(self.queue, pull.queue_offset.cast_unsigned());
+                Some(stored)
+            }
             None => {
                 let is_first = self.channel.resumed_queues.lock().resume(self.queue);
                 if is_first && self.settings.is_none_or(|own| own.model == MessageModel::Clustering) {
@@ -91,6 +98,17 @@ impl<'a> DoubtedPosition<'a> {
             }
         }
     }
+}
+
+/// Returns the position from which the consumer was sent back, unless this pull has reached it again.
+pub(super) fn former_position(channel: &Channel, pull: &PullHeader<'_>) -> Option<u64> {
+    let queue = QueueKey::new(&pull.consumer_group, &pull.topic, pull.queue_id);
+    channel.resumed_queues.lock().advance(queue, pull.queue_offset.try_into().ok()?)
+}
+
+/// Returns true if the consumer was sent back in a queue, and its commits may still be ahead of its pulls.
+pub(super) fn is_catching_up(channel: &Channel, group: &str, topic: &str, queue_id: i32) -> bool {
+    channel.resumed_queues.lock().is_rewound(QueueKey::new(group, topic, queue_id))
 }
 
 /// Replaces each run of records that names another store host by a copy that names this one. These clients know only IPv4.

@@ -422,3 +422,19 @@ async fn drain_ends_with_its_process_although_the_next_one_has_the_same_id() {
     assert_eq!(new.collect("T", 0, 1).await, ["a"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pull_that_waits_in_a_lost_queue_defers_nothing() {
+    let (f, mut producer) = start_with(&["paid"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "paid")]).await;
+    let mut new = Puller::push(&f, "G", "new", &[("T", "paid || refund")]).await;
+    let take_over = async {
+        f.wait_until(|f| f.broker.context.broker.pull_service().held_count() == 1).await;
+        assert_eq!(new.pull("T", 1, 0).await, (vec![], 1));
+        producer.store(&["refund"]).await;
+    };
+    assert_eq!(tokio::join!(old.pull("T", 1, 8000), take_over).0, (vec![], 1));
+    assert_eq!(new.pull("T", 1, 0).await, (vec!["refund".into()], 2));
+    assert_eq!(f.state.deferred.count_of("G"), 0);
+    f.stop().await;
+}

@@ -323,7 +323,15 @@ async fn old_cpp_consumer_goes_back_to_the_stored_offset_on_a_new_connection_or_
         commit_as_old_cpp(&mut client, "5").await;
         assert_eq!(pull_and_commit(&mut client, 63, 5).await, (response::PULL_RETRY_IMMEDIATELY, offset));
         assert_eq!(stored(at), Some(offset as u64));
-        assert_eq!(pull_and_commit(&mut client, 63, offset).await, (response::SUCCESS, 5));
+        assert_eq!(pull_and_commit(&mut client, 63, offset).await, (response::PULL_RETRY_IMMEDIATELY, 5));
+        assert_eq!(
+            cluster.members[at].0.state().deferred.count_of(CONSUMER_GROUP),
+            4,
+            "they come as retries"
+        );
+        commit_as_old_cpp(&mut client, "5").await;
+        assert_eq!(stored(at), Some(offset as u64));
+        assert_eq!(client.call(from_cpp(63, pull("T", 5, 0, "*"))).await.code, response::PULL_NOT_FOUND);
         commit_as_old_cpp(&mut client, &(offset + 1).to_string()).await;
     }
 
@@ -410,7 +418,8 @@ async fn old_cpp_consumer_goes_back_when_a_second_connection_for_its_send_backs_
             commit_as_old_cpp(&mut pulling, "0").await;
         }
         assert_eq!(pull_and_commit(&mut pulling, 63, 1).await, (response::PULL_RETRY_IMMEDIATELY, 0));
-        assert_eq!(pull_and_commit(&mut pulling, 63, 0).await, (response::SUCCESS, 1));
+        assert_eq!(pull_and_commit(&mut pulling, 63, 0).await, (response::PULL_RETRY_IMMEDIATELY, 1));
+        assert_eq!(leader.state().deferred.count_of(CONSUMER_GROUP), 1);
 
         let peer = second.stream.local_addr().unwrap();
         drop(second);
