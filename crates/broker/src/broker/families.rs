@@ -11,6 +11,7 @@ use super::Broker;
 use crate::clients::{Audience, Connection, SubscriptionLookup};
 use crate::consume::filter::Filter;
 use crate::consume::owed::{Backlog, Fate, may_go_to_relative, newest_copy_at, origin_of};
+use crate::consume::readers::Protocol;
 use crate::consume::retry_queues::{addressee, is_retry_queue};
 use crate::queue::reader::QueueReader;
 use crate::state::{Family, PopQueue};
@@ -178,6 +179,12 @@ impl<C: Connection> Broker<C> {
             Some(audience) if !self.reads_retries(group, &audience) => Vec::new(),
             Some(audience) => {
                 audience.parties.iter().filter_map(|party| party.filter(topic)).cloned().collect()
+            }
+            // After a failover, consumers can pull for half a minute before they register their filters.
+            None if self.offsets.readers.reads(Protocol::Pull, group, topic) => {
+                Some(self.gate.own_filters(group, topic))
+                    .filter(|known| !known.is_empty())
+                    .unwrap_or(vec![Filter::All])
             }
             None => self.gate.own_filters(group, topic),
         }
