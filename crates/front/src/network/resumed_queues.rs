@@ -55,7 +55,7 @@ impl Position {
 #[derive(Default)]
 pub(crate) struct ResumedQueues {
     positions: HashMap<QueueKey, Position>,
-    /// The offsets from which the consumer was sent back, until it has reached them again.
+    /// The offsets from which the consumer was sent back. Each becomes 0 when the consumer has reached it again.
     former: HashMap<QueueKey, u64>,
 }
 
@@ -83,17 +83,14 @@ impl ResumedQueues {
         *former = from.max(*former);
     }
 
-    pub(crate) fn is_rewound(&self, key: QueueKey) -> bool {
-        self.former.contains_key(&key)
+    pub(crate) fn former(&self, key: QueueKey) -> Option<u64> {
+        self.former.get(&key).copied()
     }
 
-    /// Records a pull, and returns the former offset if that is still ahead.
+    /// Records a pull, and returns the former offset up to and including the pull that reaches it.
     pub(crate) fn advance(&mut self, key: QueueKey, offset: u64) -> Option<u64> {
-        let ahead = self.former.get(&key).copied().filter(|former| offset < *former);
-        if ahead.is_none() {
-            self.former.remove(&key);
-        }
-        ahead
+        let former = self.former.get_mut(&key)?;
+        Some(if offset < *former { *former } else { std::mem::take(former) })
     }
 
     /// Judges a pull or a commit, before it changes the `stored` offset.

@@ -399,6 +399,9 @@ impl PullService {
         let Some(offset) = pull.commit_offset.and_then(|offset| u64::try_from(offset).ok()) else {
             return Ok(());
         };
+        // The messages that were deferred for a repetition are safe, and must not be repeated once more.
+        let deferred_below = valid_pull.search().sieve.defers_below.min(pull.offset.try_into().unwrap_or(0));
+        let offset = offset.max(deferred_below);
         let place = self.place_of(valid_pull);
         let GroupPlace { group, topic, queue_id, .. } = place;
         let offset = self.restart_of(valid_pull).unwrap_or_else(|| place.offset_to_commit(offset));

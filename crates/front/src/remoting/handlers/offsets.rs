@@ -14,7 +14,8 @@ use raftmq_store::Boundary;
 use crate::group::group_context::GroupContext;
 use crate::group::late_starts::Starter;
 use crate::network::channel::Channel;
-use crate::remoting::handlers::rewinds::{DoubtedPosition, is_catching_up};
+use crate::network::resumed_queues::QueueKey;
+use crate::remoting::handlers::rewinds::{DoubtedPosition, is_of_first_deliveries};
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
 use raftmq_broker::consume::owed::is_bound;
@@ -127,8 +128,10 @@ pub(crate) fn update_consumer_offset(
         Refusal::error(format!("commitOffset[{}] must not be negative", header.commit_offset))
     })?;
     if DoubtedPosition::of(context, channel, command, group, topic, header.queue_id)
-        .is_some_and(|position| position.may_skip(committed))
-        || is_catching_up(channel, group, topic, header.queue_id)
+        .is_some_and(|position| position.rejects(committed))
+        || is_of_first_deliveries(channel, QueueKey::new(group, topic, header.queue_id), || {
+            Some(committed) < context.broker.offsets().get(group, topic, queue_id)
+        })
     {
         let remark = "the offset is ignored until the consumer has pulled from the stored one";
         return Err(Refusal::new(response::SUCCESS, remark));

@@ -66,9 +66,9 @@ impl<'a> DoubtedPosition<'a> {
         Some(Self { channel, queue, stored, settings })
     }
 
-    /// Returns true if a commit of this offset could pass a dropped message.
-    pub(super) fn may_skip(&self, committed: u64) -> bool {
-        self.stored.is_some_and(|stored| committed > stored)
+    /// Returns true if a commit of this offset could pass a dropped message, or return to messages that were repeated already.
+    pub(super) fn rejects(&self, committed: u64) -> bool {
+        self.stored.is_some_and(|stored| committed != stored)
     }
 
     /// Returns the offset to which the consumer has to go back, or `None` if its pull can proceed. The first pull in a queue
@@ -100,15 +100,20 @@ impl<'a> DoubtedPosition<'a> {
     }
 }
 
-/// Returns the position from which the consumer was sent back, unless this pull has reached it again.
+/// Returns the position from which the consumer was sent back, or 0 if an earlier pull has reached it again.
 pub(super) fn former_position(channel: &Channel, pull: &PullHeader<'_>) -> Option<u64> {
     let queue = QueueKey::new(&pull.consumer_group, &pull.topic, pull.queue_id);
     channel.resumed_queues.lock().advance(queue, pull.queue_offset.try_into().ok()?)
 }
 
-/// Returns true if the consumer was sent back in a queue, and its commits may still be ahead of its pulls.
-pub(super) fn is_catching_up(channel: &Channel, group: &str, topic: &str, queue_id: i32) -> bool {
-    channel.resumed_queues.lock().is_rewound(QueueKey::new(group, topic, queue_id))
+/// Returns true if a consumer was sent back in a queue, and this commit may be about its first deliveries.
+pub(super) fn is_of_first_deliveries(
+    channel: &Channel,
+    queue: QueueKey,
+    goes_back: impl FnOnce() -> bool,
+) -> bool {
+    let former = channel.resumed_queues.lock().former(queue);
+    former.is_some_and(|former| former > 0 || goes_back())
 }
 
 /// Replaces each run of records that names another store host by a copy that names this one. These clients know only IPv4.

@@ -338,6 +338,20 @@ async fn old_cpp_consumer_goes_back_to_the_stored_offset_on_a_new_connection_or_
     let mut newer = cluster.transfer_leadership().await;
     assert_eq!(pull_and_commit(&mut client, 63, 5).await, (response::PULL_RETRY_IMMEDIATELY, 3));
     assert_eq!(pull_and_commit(&mut newer, 333, 4).await, (response::SUCCESS, 5));
+
+    // The consumer still works on its first deliveries, but another failover must not repeat them a second time.
+    let at = cluster.leader().await;
+    assert_eq!(pull_and_commit(&mut client, 63, 3).await, (response::PULL_RETRY_IMMEDIATELY, 5));
+    let mut caught_up = from_cpp(63, pull("T", 5, 0, "*"));
+    caught_up.ext.set("sysFlag", "5").set("commitOffset", "3");
+    client.call(caught_up).await;
+    commit_as_old_cpp(&mut client, "3").await;
+    commit_as_old_cpp(&mut cluster.client(at).await, "3").await;
+    assert_eq!(stored(at), Some(5));
+    assert!(
+        !cluster.members[at].0.context.broker.has_only_unmatched_deferred(CONSUMER_GROUP),
+        "it has not registered yet"
+    );
     cluster.stop().await;
 }
 
@@ -415,7 +429,7 @@ async fn old_cpp_consumer_goes_back_when_a_second_connection_for_its_send_backs_
         second.call_ok(request.clone()).await;
         // On a stalled machine, the commit above is too old to be undone.
         if leader.context.process.uptime_ms() > began_ms + 4000 {
-            commit_as_old_cpp(&mut pulling, "0").await;
+            leader.context.broker.commit_offset(CONSUMER_GROUP, "T", 0, 0).unwrap();
         }
         assert_eq!(pull_and_commit(&mut pulling, 63, 1).await, (response::PULL_RETRY_IMMEDIATELY, 0));
         assert_eq!(pull_and_commit(&mut pulling, 63, 0).await, (response::PULL_RETRY_IMMEDIATELY, 1));
