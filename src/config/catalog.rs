@@ -1,7 +1,7 @@
 //! Describes settings for the HTTP API, the web UI and `raftmq settings`, and converts the values that they change.
 
-use raftmq_admin::{IgnoredSetting, SettingCatalog};
 use raftmq_api::text::quoted;
+use raftmq_cluster::{IgnoredSetting, SettingCatalog};
 
 use super::assignment::{Assignment, Origin};
 use super::broker_args::GroupValue;

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use raftmq_admin::is_plain_name;
 pub(crate) use raftmq_broker::metadata::setting_format::{number, size};
 use raftmq_client::parse_name_servers;
+use raftmq_cluster::layout::is_plain_name;
 use raftmq_message::topic::validate_topic;
 use raftmq_raft::Member;
 use raftmq_store::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};

@@ -85,7 +85,7 @@ impl MemberEntry {
     /// Returns the address at which the member's admin API can be reached. If it listens on all addresses of its host, that is
     /// the host at which the other members reach it.
     pub(crate) fn admin_address(&self) -> Option<String> {
-        Some(raftmq_admin::reachable_address(self.admin.as_ref()?, &self.raft))
+        Some(raftmq_cluster::reachable_address(self.admin.as_ref()?, &self.raft))
     }
 }
 

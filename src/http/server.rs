@@ -6,7 +6,8 @@ use std::sync::Arc;
 use anyhow::Context;
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
-use raftmq_admin::{Admin, NodeMember, reachable_address};
+use raftmq_admin::{Admin, NodeMember};
+use raftmq_cluster::reachable_address;
 use raftmq_world::{Listener, World};
 use tokio::task::JoinHandle;
 
@@ -190,7 +191,7 @@ fn node_state(members: &Arc<MemberSet>, resources: &NodeResources, admin: Arc<Ad
     };
     NodeState {
         exposure: resources.args.exposure(),
-        obstacle: Arc::new(move || admin.obstacle()),
+        obstacle: Arc::new(move || admin.cluster.obstacle()),
         lacking_replica: Arc::new(lacking_replica),
         broker_list: Arc::new(broker_list),
     }

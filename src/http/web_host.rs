@@ -8,9 +8,11 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
-use raftmq_admin::{Admin, Caller, Layout, MissedUsers, NodeMember, NodeParts, NodeRecord};
+use raftmq_admin::{Admin, Caller, NodeMember, NodeParts};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind, Service};
+use raftmq_cluster::layout::{Layout, NodeRecord};
+use raftmq_cluster::level9::MissedUsers;
 use raftmq_front::BrokerServer;
 use raftmq_world::Clock;
 use tokio::sync::watch;
@@ -57,13 +59,10 @@ pub(crate) fn new_admin(
     let addresses = args.certified_addresses();
     let listed = members.clone();
     let registering = members.clone();
-    Admin::new(NodeParts {
+    let node = Arc::new(raftmq_cluster::Node {
         world: resources.process.world().clone(),
         cluster: args.cluster.clone(),
         node_id: args.id,
-        members: Box::new(move || {
-            listed.placed().iter().map(|member| member.clone() as Arc<dyn NodeMember>).collect()
-        }),
         name_servers: Box::new(move || registering.first().name_servers()),
         record,
         joins_cluster: args.join_cluster.is_some(),
@@ -75,7 +74,10 @@ pub(crate) fn new_admin(
         access: members.first().config().access.clone().filter(|access| access.is_enforced),
         exposure: args.exposure(),
         certificate_faults: Box::new(move || security.certificate_faults(&addresses)),
-    })
+    });
+    let members =
+        move || listed.placed().iter().map(|member| member.clone() as Arc<dyn NodeMember>).collect();
+    Admin::new(NodeParts { node, members: Box::new(members) })
 }
 
 pub(super) struct WebHost {

@@ -47,7 +47,7 @@ impl GroupKv {
         let member = self.members.get().ok_or(STARTING)?.first();
         if member.is_idle() {
             let admin = self.admin.get().ok_or(STARTING)?;
-            return admin.change_followed_kv(change).await.map_err(|problem| problem.to_string());
+            return admin.cluster.change_followed_kv(change).await.map_err(|problem| problem.to_string());
         }
         let name = member.name();
         let serving = member.running();
@@ -78,7 +78,7 @@ impl KvStore for GroupKv {
     fn config(&self) -> Option<Arc<KvConfig>> {
         let member = self.members.get()?.first();
         if member.is_idle() {
-            return Some(self.admin.get()?.followed_kv());
+            return Some(self.admin.get()?.cluster.followed_kv());
         }
         let replicated = member.kv()?;
         let is_replicated = replicated.version() > 0;

@@ -1,319 +1,239 @@
-//! Keeps logins current while a member's own table of users may be outdated: the member starts, copies the log, is cut off,
-//! has stopped, or was removed from its broker group. An outdated table would accept secrets that have been replaced, and the
-//! node would then act on all broker groups for their holders.
-//!
-//! The node uses the first of these sources that it has:
-//!
-//! 1. The member's own table, while the member gets every change.
-//! 2. The users that the leader of the member's broker group reports, twice a second.
-//! 3. The users that the node knew last, without those that another broker group has changed since. So operators can still
-//!    examine a broker group that has lost its majority. The users of a restored group count as last known too, until
-//!    its leader has checked them, and so do those of a group that has missed changes of the cluster's journal. A node that
-//!    knows no users and has no replica of that broker group borrows the users that all other broker groups have in common.
-//!
-//! In a cluster that has grown to several broker groups, the third source also needs a witness whenever the member was away:
-//! `crates/operator/service/src/scaling/witnesses.rs`. Without one, the node accepts no login.
+//! Finds out what `raftmq_cluster::logins` needs for its decision, whenever a member's own table of users may be outdated: the
+//! member starts, copies the log, is cut off, has stopped, or was removed from its broker group.
 
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_admin::{MissedUsers, Testimony, UserLag};
-use raftmq_front::UsersByGroup;
-use raftmq_raft::{DesiredRole, GroupStatus};
+use raftmq_broker::state::Record;
+use raftmq_cluster::brokers::Brokers;
+use raftmq_cluster::logins::{Hearsay, Knowledge, Logins, Standing, is_home, needs_witness};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::node::member::{Member, NO_WITNESS_REASON, RunningMember};
-use crate::node::refused_users::RefusedUsers;
+use crate::node::member::{Member, NO_WITNESS_REASON, RunningMember, has_left};
+use crate::node::{checked_file, level9};
 
-/// Outdated users are noticed, and the users of a leader are fetched, at this interval.
+/// Outdated users are noticed, and other nodes are asked, at this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// A member whose table is not in use checks at this interval whether the table is current again.
+/// A member that follows its leader asks at this interval, as its table will soon be right.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(150);
 const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// While its broker group has missed changes, a member waits this much longer between its questions to the other nodes.
-const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(150);
-/// A member whose broker group has a leader gets this long to apply its log, before its broker group is compared with the journal.
-const APPLYING_TIME_MAX: Duration = Duration::from_millis(200);
 /// A pause that lasts this long shows that the process was suspended.
 const SUSPENSION_MIN: Duration = Duration::from_secs(3);
-/// After its start, a node looks for a leader for this long before it trusts the users on its own disk.
+/// After its start, a node looks for the leaders for this long before it does without some.
 const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
 
 /// Keeps the logins of a member current, until the future is dropped. Returns at once if logins are not checked.
 pub(crate) async fn keep_current(member: Arc<Member>) {
     let Some(access) = member.enforced_access() else { return };
-    let logins = MemberLogins {
-        member: &member,
-        access,
-        started: Instant::now(),
-        last_lag: Mutex::new(UserLag::Unconcerned),
-        has_heard_leader: AtomicBool::new(false),
-        refused: RefusedUsers::read(&member),
+    let started = Instant::now();
+    let admin = loop {
+        match member.admin() {
+            Some(admin) => break admin,
+            None => sleep(RECOVERY_CHECK_INTERVAL).await,
+        }
     };
-    logins.keep_current().await;
+    // The name of a broker group may not be a valid name of a file.
+    let path = member.node_dir().join(format!("revocations-{}", checked_file::checksum_of(member.name())));
+    let stored: Vec<_> = checked_file::read(&*member.process().world().disk, &path).unwrap_or_default();
+    let hearsay = Hearsay::remembering(stored.clone());
+    let brokers = &admin.cluster.brokers;
+    let mut logins =
+        MemberLogins { member: &member, access, brokers, started, hearsay, has_witness: false, path, stored };
+    Box::pin(logins.wait_for_upgrade()).await;
+    Box::pin(logins.keep_current()).await;
 }
 
 struct MemberLogins<'a> {
     member: &'a Member,
     access: &'a AccessControl,
+    brokers: &'a Brokers,
     started: Instant,
-    /// The last answer to the question what the broker group has missed. It stays behind until it is known to be up to date.
-    last_lag: Mutex<UserLag>,
-    /// True once a leader of the member's broker group has reported its users.
-    has_heard_leader: AtomicBool,
-    refused: RefusedUsers,
+    hearsay: Hearsay,
+    /// True if the member has heard a witness since it was last away.
+    has_witness: bool,
+    /// The file with the records for which the node refuses users. After a restart, those who know them may be down.
+    path: PathBuf,
+    stored: Vec<Record>,
+}
+
+fn is_following(member: &Member) -> bool {
+    member.running().is_ok_and(|running| running.server.follows_users())
 }
 
 impl MemberLogins<'_> {
-    async fn keep_current(self) {
-        let stand_in = &self.member.config().stand_in_users;
-        loop {
-            match stand_in.get() {
-                Some(_) => tokio::select! {
-                    biased;
-                    () = self.wait_until_table_is_current() => {
-                        // A member that only trusts its own files must not vouch for others.
-                        if !self.member.trusts_stored_users() || self.member.witness().changes().is_some() {
-                            self.member.witness().set(MissedUsers::default());
-                        }
-                        stand_in.end();
-                    }
-                    () = self.refresh() => {}
-                },
-                None if self.may_miss_changes() => stand_in.begin(self.member.users().unwrap_or_default()),
-                // A node that knows of missed changes may answer only later.
-                None if self.is_lag_unknown() => match self.missed_changes().await {
-                    Some(missed) => stand_in.begin(Arc::new(missed.unaffected(&self.member.login_users()))),
-                    None => self.pause().await,
-                },
-                None => self.pause().await,
+    /// Leaves the logins to the rules of the journal for as long as the cluster uses it.
+    async fn wait_for_upgrade(&mut self) {
+        let Self { member, access, brokers, .. } = *self;
+        let is_in_tables = || Hearsay::default().is_upgraded(brokers);
+        let heard = async {
+            while !self.hearsay.is_upgraded(brokers) {
+                if member.config().stand_in_users.get().is_some() {
+                    self.hearsay.hear(brokers, member.name()).await;
+                }
+                if !self.hearsay.is_upgraded(brokers) {
+                    sleep(REFRESH_INTERVAL).await;
+                }
             }
-        }
-    }
-
-    fn may_miss_changes(&self) -> bool {
-        !self
-            .member
-            .running()
-            .is_ok_and(|running| running.server.follows_users() || running.server.is_between_leaders())
-    }
-
-    /// Returns false while nobody can tell which changes of users the member has missed while it was away.
-    async fn has_witness(&self) -> bool {
-        let witness = self.member.witness();
-        if self.is_away() {
-            witness.end();
-        } else if witness.changes().is_some() {
-            return true;
-        }
-        let testimony = match self.member.hear_witnesses().await {
-            Testimony::Missing if self.member.trusts_stored_users() => Testimony::Unneeded,
-            heard => heard,
         };
-        match testimony {
-            Testimony::Unneeded => witness.end_waiting(),
-            Testimony::Given(mut missed) => {
-                if !missed.is_empty() {
-                    missed.absorb(self.refused.get().unwrap_or_default());
-                    self.refused.set(Some(missed.clone())).await;
-                }
-                witness.set(missed);
-            }
-            Testimony::Missing => {
-                if self.started.elapsed() >= LEADER_SEARCH_TIME && witness.begin_waiting() {
-                    tracing::warn!(
-                        event = "no-users",
-                        broker = self.member.name(),
-                        "this node was offline, and {NO_WITNESS_REASON}"
-                    );
-                }
-                return false;
-            }
+        tokio::select! {
+            biased;
+            // This is looked at before each step of the other two.
+            () = poll_fn(|_| if is_in_tables() { Poll::Ready(()) } else { Poll::Pending }) => {}
+            () = heard => {}
+            () = Box::pin(level9::keep_current(member, access, brokers)) => {}
         }
-        true
+        self.has_witness = member.witness().changes().is_some();
     }
 
-    /// Returns true if the home cannot bring its changes to this member. The home's own members are away only while they are stopped.
-    fn is_away(&self) -> bool {
-        match self.member.running() {
-            Ok(RunningMember { server, .. }) => !server.is_serving() && server.state().layout.get().is_none(),
-            Err(_) => !self.member.is_idle(),
+    async fn keep_current(&mut self) {
+        let member = self.member;
+        loop {
+            let was_following = is_following(member);
+            if !was_following && !member.running().is_ok_and(|running| running.server.is_between_leaders()) {
+                member.keep_logins();
+            }
+            if member.config().stand_in_users.get().is_none() {
+                self.pause(REFRESH_INTERVAL).await;
+                continue;
+            }
+            let recovery = async {
+                while !is_following(member) {
+                    sleep(RECOVERY_CHECK_INTERVAL).await;
+                }
+            };
+            let round = async {
+                self.decide().await;
+                self.pause(if was_following { CATCH_UP_INTERVAL } else { REFRESH_INTERVAL }).await;
+            };
+            tokio::select! {
+                biased;
+                () = recovery, if !was_following => {}
+                () = round => {}
+            }
         }
     }
 
-    /// Waits for the next turn. A process that was suspended meanwhile has been away, although its member may not have noticed.
-    async fn pause(&self) {
+    /// A process that was suspended during the pause has been away, although its member may not have noticed.
+    async fn pause(&mut self, time: Duration) {
         let began = Instant::now();
-        sleep(REFRESH_INTERVAL).await;
+        sleep(time).await;
         if began.elapsed() >= SUSPENSION_MIN {
-            self.member.witness().end();
+            self.lose_witness();
             self.member.keep_logins();
         }
     }
 
-    fn is_lag_unknown(&self) -> bool {
-        *self.last_lag.lock() == UserLag::Unknown
+    fn lose_witness(&mut self) {
+        self.has_witness = false;
+        self.member.witness().end();
     }
 
-    /// Returns the changes of users that the member's broker group has missed. If no node that answers knows of any, the
-    /// clients of this broker group have to be served, also while the first broker group is down.
-    async fn missed_changes(&self) -> Option<MissedUsers> {
-        let lag = self.member.user_lag().await;
-        let followed = self.member.running().map_or(0, |running| running.server.state().journal.followed());
-        let is_settled = |missed: &MissedUsers| match missed.home == self.member.name() {
-            true if self.member.is_idle() => !self.is_borrowing(),
-            true => {
-                self.member.running().is_ok_and(|running| running.server.follows_users())
-                    || self.has_heard_leader.load(Ordering::Relaxed)
-                    || !missed.concerns(followed)
-            }
-            false => !missed.concerns(followed),
-        };
-        if lag == UserLag::UpToDate || self.refused.get().as_ref().is_some_and(is_settled) {
-            self.refused.set(None).await;
-        }
-        let missed = self.missed_by(lag, is_settled);
-        let Some(mut refused) = self.refused.get() else { return missed };
-        refused.absorb(missed.unwrap_or_default());
-        Some(refused)
-    }
-
-    /// Returns true while the node has no replica of the member's broker group, and has never heard of its users.
-    fn is_borrowing(&self) -> bool {
-        self.member.is_idle() && !self.has_heard_leader.load(Ordering::Relaxed)
-    }
-
-    fn missed_by(&self, lag: UserLag, is_settled: impl Fn(&MissedUsers) -> bool) -> Option<MissedUsers> {
-        let mut last_lag = self.last_lag.lock();
-        match (lag, &*last_lag) {
-            (UserLag::Unconcerned, _) => return None,
-            (UserLag::Unknown, UserLag::Behind(missed)) if !is_settled(missed) => {}
-            (lag, _) => *last_lag = lag,
-        }
-        match &*last_lag {
-            UserLag::Unconcerned | UserLag::UpToDate => None,
-            UserLag::Behind(missed) => Some(missed.clone()),
-            UserLag::Unknown => (self.started.elapsed() < LEADER_SEARCH_TIME).then(MissedUsers::default),
-        }
-    }
-
-    /// Waits until the member's table has every change, including those that the node has fetched from the leader.
-    async fn wait_until_table_is_current(&self) {
-        loop {
-            if let Ok(RunningMember { group, server }) = self.member.running()
-                && server.follows_users()
-            {
-                // Only the applied log tells whether the broker group follows the cluster's journal.
-                group.wait_until_applied(group.status().last_index).await;
-                let is_behind = !self.has_witness().await || self.missed_changes().await.is_some();
-                let fetched = self.member.config().stand_in_users.get().unwrap_or_default();
-                if !is_behind
-                    && server.follows_users()
-                    && server.state().users.directory().version() >= fetched.version()
-                {
-                    return;
-                }
-                if is_behind {
-                    sleep(CATCH_UP_CHECK_INTERVAL).await;
-                }
-            }
-            sleep(RECOVERY_CHECK_INTERVAL).await;
-        }
-    }
-
-    /// Replaces the users that stand in for the member's table, and then waits for the next turn.
-    async fn refresh(&self) {
-        let config = self.member.config();
-        if !self.has_witness().await {
-            config.stand_in_users.replace(Arc::default());
-            return sleep(REFRESH_INTERVAL).await;
-        }
-        // During the lookup, the broker group may catch up, or it may get a leader that is behind.
-        let missed_before = self.missed_changes().await;
-        let found = self.member.process().user_lookup().look_up(config, &self.member.name_servers()).await;
-        if let Some(running) =
-            self.member.running().ok().filter(|_| found.answered.contains_key(self.member.name()))
-        {
-            let _ = timeout(
-                APPLYING_TIME_MAX,
-                running.group.wait_until_applied(running.group.status().last_index),
-            )
-            .await;
-        }
-        self.has_heard_leader.fetch_or(found.answered.contains_key(self.member.name()), Ordering::Relaxed);
-        let missed = match self.is_borrowing() {
-            true => Some(self.member.users_missed_by_any_group(self.refused.of_all_members().await).await),
-            false => self.missed_changes().await.or(missed_before),
-        };
-        let chosen = self.choose_users(&found, missed.as_ref());
-        config.stand_in_users.replace(chosen.clone());
-        let is_home_away =
-            |missed: &MissedUsers| !missed.home.is_empty() && !found.answered.contains_key(&missed.home);
-        if let Some(mut refused) = missed.filter(is_home_away) {
-            let compared = found.answered.values().filter(|_| chosen.version() > 0);
-            compared.for_each(|users| refused.add_difference(users, &chosen));
-            if self.member.witness().changes().is_some() {
-                self.member.witness().set(refused.clone());
-            }
-            self.refused.set(Some(refused).filter(|refused| !refused.is_empty())).await;
-        }
-        self.pause().await;
-    }
-
-    fn choose_users(&self, found: &UsersByGroup, missed: Option<&MissedUsers>) -> Arc<Directory> {
-        let is_outdated = missed.is_some()
-            || self.member.running().is_ok_and(|running| running.server.has_unchecked_users());
-        let last_known = self.member.config().stand_in_users.get().filter(|known| known.version() > 0);
-        let is_complete = self
-            .member
-            .running()
-            .map_or(found.is_complete(), |running| running.server.is_whole_cluster(found));
-        let doubtful = match (found.answered.get(self.member.name()), last_known) {
-            (Some(of_leader), _) if !is_outdated => return of_leader.clone(),
-            (_, Some(last_known)) => last_known,
-            (Some(outdated), None) if is_complete => outdated.clone(),
-            (_, None) if self.member.is_idle() => self.users_of_other_group(found),
-            (_, None) => self.users_on_disk(),
-        };
-        let others = found.answered.values().map(Arc::as_ref).filter(|users| users.version() > 0);
-        let key = &self.access.key;
-        let Some(missed) = missed else { return Arc::new(doubtful.without_outdated(others, key)) };
-        // Each change that a broker group catches up on makes its users look newer than those of the others.
-        let shared = others.fold(Arc::unwrap_or_clone(doubtful), |kept, other| kept.shared_with(other, key));
-        Arc::new(if found.answered.contains_key(&missed.home) { shared } else { missed.unaffected(&shared) })
-    }
-
-    /// Returns the users of another broker group as the last resort of a node that has no replica of its first one.
-    fn users_of_other_group(&self, found: &UsersByGroup) -> Arc<Directory> {
-        let other = found.answered.values().find(|users| users.version() > 0);
-        other.filter(|_| self.started.elapsed() >= LEADER_SEARCH_TIME).cloned().unwrap_or_default()
-    }
-
-    /// Returns the member's table as a last resort. It returns no users if the table is known to get no changes any more.
-    fn users_on_disk(&self) -> Arc<Directory> {
+    /// Returns true if no change can reach this member. The home's own members are away only while they are stopped.
+    fn is_away(&self) -> bool {
         match self.member.running() {
-            Ok(running)
-                if self.started.elapsed() >= LEADER_SEARCH_TIME && !has_left(&running.group.status()) =>
-            {
-                running.server.state().users.directory()
+            Ok(running) => !running.server.is_serving() && !is_home(self.brokers, self.member.name()),
+            Err(_) => !self.member.is_idle(),
+        }
+    }
+
+    async fn decide(&mut self) {
+        let Self { member, access, brokers, .. } = *self;
+        let stand_in = &member.config().stand_in_users;
+        if self.is_away() {
+            self.lose_witness();
+        }
+        let has_applied = match member.running().ok().filter(|running| running.server.follows_users()) {
+            Some(RunningMember { group, .. }) => {
+                timeout(REFRESH_INTERVAL, group.wait_until_applied(group.status().last_index)).await.is_ok()
             }
-            _ => Arc::default(),
+            None => false,
+        };
+        let needs_leaders = !matches!(self.standing(has_applied), Standing::Following(_));
+        let leaders = async { if needs_leaders { users_of_leaders(member).await } else { BTreeMap::new() } };
+        let (hearing, leaders) =
+            tokio::join!(biased; Box::pin(self.hearsay.hear(brokers, member.name())), leaders);
+        self.has_witness |= hearing.has_witness || !needs_witness(brokers);
+        let knowledge = Knowledge {
+            broker: member.name(),
+            standing: self.standing(has_applied),
+            leaders,
+            last_known: stand_in.get().unwrap_or_default(),
+            records: self.hearsay.records(),
+            lacks_witness: !self.has_witness && !member.trusts_stored_users(),
+            has_heard_all_leaders: hearing.has_all_leaders,
+            has_searched: self.started.elapsed() >= LEADER_SEARCH_TIME,
+        };
+        if !knowledge.lacks_witness {
+            member.witness().end_waiting();
+        } else if knowledge.has_searched && member.witness().begin_waiting() {
+            tracing::warn!(
+                event = "no-users",
+                broker = member.name(),
+                "this node was offline, and {NO_WITNESS_REASON}"
+            );
+        }
+        match knowledge.decide(&access.key) {
+            Logins::Table => {
+                // A member that only trusts its own files must not vouch for others.
+                if self.has_witness {
+                    member.witness().set(Default::default());
+                }
+                stand_in.end();
+                self.hearsay = Hearsay::default();
+                self.store(Vec::new()).await;
+            }
+            Logins::Only(users) => {
+                stand_in.replace(users.into());
+                let lists: Vec<_> = knowledge.leaders.into_values().chain(member.users()).collect();
+                let revocations = self.hearsay.contradicting(member.name(), &lists, &access.key);
+                if !revocations.is_empty() || hearing.has_all_leaders {
+                    self.store(revocations).await;
+                }
+            }
+        }
+    }
+
+    fn standing(&self, has_applied: bool) -> Standing {
+        let Ok(RunningMember { group, server }) = self.member.running() else {
+            return if self.member.is_idle() { Standing::Idle } else { Standing::Outside };
+        };
+        let table = server.state().users.directory();
+        // The table may still lack changes that the node has fetched from the leader.
+        if has_applied && server.follows_users() && table.version() >= self.member.login_users().version() {
+            Standing::Following(table)
+        } else if has_left(&group.status()) {
+            Standing::Outside
+        } else {
+            Standing::Apart(table)
+        }
+    }
+
+    async fn store(&mut self, records: Vec<Record>) {
+        if records == self.stored {
+            return;
+        }
+        self.stored.clone_from(&records);
+        let world = self.member.process().world();
+        let (disk, path) = (world.disk.clone(), self.path.clone());
+        let store = move || {
+            if records.is_empty() { disk.remove(&path) } else { checked_file::write(&*disk, &path, &records) }
+        };
+        if let Some(Err(error)) = world.threads.run(store).await {
+            tracing::warn!(event = "no-users", "cannot update {}: {error}", self.path.display());
         }
     }
 }
 
-/// Returns true if the member's own log says that its node was removed or replaced.
-pub(super) fn has_left(status: &GroupStatus) -> bool {
-    let member_of = |node: u64| status.members.iter().find(|member| member.id == node);
-    match status.desired_roles.get(&status.node_id) {
-        Some(DesiredRole::Removed) => true,
-        Some(DesiredRole::UntilReplaced(successor))
-            if member_of(*successor).is_some_and(|member| member.voter) =>
-        {
-            true
-        }
-        _ => member_of(status.node_id).is_none(),
-    }
+/// A leader whose users come from a backup of 0.4.0 counts only once it has checked them.
+async fn users_of_leaders(member: &Member) -> BTreeMap<String, Arc<Directory>> {
+    let is_unchecked = || member.running().is_ok_and(|running| running.server.has_unchecked_users());
+    let was_unchecked = is_unchecked();
+    let mut found = member.process().user_lookup().look_up(member.config(), &member.name_servers()).await;
+    found.answered.retain(|name, _| name != member.name() || !(was_unchecked || is_unchecked()));
+    found.answered
 }

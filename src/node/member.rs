@@ -16,12 +16,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_admin::{Admin, Layout, MissedUsers, Testimony, UserLag};
+use raftmq_admin::Admin;
 use raftmq_broker::state::{KvConfigTable, State, Views};
+use raftmq_cluster::layout::Layout;
 use raftmq_front::{
     BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, ProcessContext, vip_address,
 };
-use raftmq_raft::{Endpoint, Group, Restart, Role, RoleState, Secret, StartError, StopReason};
+use raftmq_raft::{
+    DesiredRole, Endpoint, Group, GroupStatus, Restart, Role, RoleState, Secret, StartError, StopReason,
+};
 use raftmq_store::{OpenFiles, lacks_space};
 use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, LogScope, is_inherited};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -63,6 +66,20 @@ const WAITING_FOR_SPACE_ADVICE: &str =
 /// A member that Raft counts as ready is still not ready unless it serves clients.
 pub(crate) fn serving_obstacle(is_serving: bool) -> Option<&'static str> {
     (!is_serving).then_some("it cannot connect to its leader, or waits for its first users")
+}
+
+/// Returns true if the member's own log says that its node was removed or replaced.
+pub(super) fn has_left(status: &GroupStatus) -> bool {
+    let member_of = |node: u64| status.members.iter().find(|member| member.id == node);
+    match status.desired_roles.get(&status.node_id) {
+        Some(DesiredRole::Removed) => true,
+        Some(DesiredRole::UntilReplaced(successor))
+            if member_of(*successor).is_some_and(|member| member.voter) =>
+        {
+            true
+        }
+        _ => member_of(status.node_id).is_none(),
+    }
 }
 
 /// The resources that all members of a node share.
@@ -196,26 +213,9 @@ impl Member {
         Self { is_idle: true, state: Mutex::new(state), ..Self::new(config, resources) }
     }
 
-    /// Finds out whether the cluster has changed users that this member has not.
-    pub(crate) async fn user_lag(&self) -> UserLag {
-        match self.resources.admin.get().and_then(Weak::upgrade) {
-            Some(admin) => admin.user_lag(self.name()).await,
-            None => UserLag::Unknown,
-        }
-    }
-
-    pub(crate) async fn users_missed_by_any_group(&self, remembered: Vec<MissedUsers>) -> MissedUsers {
-        match self.resources.admin.get().and_then(Weak::upgrade) {
-            Some(admin) => admin.users_missed_by_any_group(remembered).await,
-            None => MissedUsers::default(),
-        }
-    }
-
-    pub(crate) async fn hear_witnesses(&self) -> Testimony {
-        match self.resources.admin.get().and_then(Weak::upgrade) {
-            Some(admin) => admin.hear_witnesses(self.name()).await,
-            None => Testimony::Missing,
-        }
+    /// Returns `None` while the node starts or stops.
+    pub(super) fn admin(&self) -> Option<Arc<Admin>> {
+        self.resources.admin.get()?.upgrade()
     }
 
     pub(super) fn trusts_stored_users(&self) -> bool {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use raftmq_access::{AccessControl, PlainAcl};
-use raftmq_admin::{GroupRecord, Layout, NodeRecord, reachable_address};
+use raftmq_cluster::layout::{GroupRecord, Layout, NodeRecord};
+use raftmq_cluster::reachable_address;
 use raftmq_front::{BrokerConfig, ClusterNameServers};
 use raftmq_raft::{GroupConfig, Member, NameLookup, Secret};
 use raftmq_store::ViewSet;

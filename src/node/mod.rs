@@ -9,7 +9,7 @@
 //! | `neighbours` | compares the logs that share a disk |
 //! | `archive_check` | tries the archive after the start |
 //! | `kv` | the KV configuration of the node's name server |
-//! | `logins`, `refused_users` | the users that may log in while a member's own table may be outdated |
+//! | `logins`, `witness`, `level9` | the users that may log in while a member's own table may be outdated |
 //! | `checked_file` | the format of the node's small files |
 //! | `join` | fetches the settings of a group or a cluster that this node joins |
 //! | `occupied` | waits until an earlier process has released addresses and directories |
@@ -21,6 +21,7 @@ mod checked_file;
 pub(crate) mod dev_addresses;
 pub(crate) mod join;
 pub(crate) mod kv;
+mod level9;
 mod logins;
 pub(crate) mod member;
 pub(crate) mod member_config;
@@ -31,5 +32,4 @@ mod placement;
 mod placement_file;
 pub(crate) mod private_data;
 pub(crate) mod process;
-mod refused_users;
 mod witness;

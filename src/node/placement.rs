@@ -11,13 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use raftmq_admin::{GroupRecord, Layout, NodeRecord};
+use raftmq_cluster::layout::{GroupRecord, Layout, NodeRecord};
 use raftmq_front::{ClusterNameServers, StandInUsers};
 use tokio::time::timeout;
 
 use crate::config::{BrokerArgs, ServedGroup};
-use crate::node::logins::has_left;
-use crate::node::member::{Member, NodeResources};
+use crate::node::member::{Member, NodeResources, has_left};
 use crate::node::member_config::{MemberConfig, SharedConfig, member_dir};
 use crate::node::member_set::MemberSet;
 use crate::node::placement_file::{HeldGroup, PlacementFile, delete_member_data, groups_with_data};

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use raftmq_admin::Layout;
+use raftmq_cluster::layout::Layout;
 use raftmq_world::Disk;
 use serde::{Deserialize, Serialize};
 

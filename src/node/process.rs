@@ -121,7 +121,8 @@ impl Node {
         resources.admin.get_or_init(|| Arc::downgrade(&operations));
         let mut tasks = JoinSet::new();
         tasks.spawn(in_current_scope(operations.clone().record_history()));
-        tasks.spawn(in_current_scope(operations.clone().follow_layout()));
+        let shared = operations.clone();
+        tasks.spawn(in_current_scope(async move { shared.cluster.run().await }));
         tasks.spawn(in_current_scope(neighbours::compare_logs(members.clone(), clock)));
         let placement = tasks.spawn(in_current_scope(placement.run(members.clone())));
         let admin = bound.serve(&members, &resources, operations, released::routes);

@@ -1,7 +1,7 @@
 //! [`Witness`]: a member's knowledge of the changes of users that it has missed while it was down.
 
 use parking_lot::Mutex;
-use raftmq_admin::MissedUsers;
+use raftmq_cluster::level9::MissedUsers;
 
 #[derive(Default)]
 enum Knowledge {

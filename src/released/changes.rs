@@ -98,7 +98,9 @@ async fn execute<T: Into<Request>>((member, admin): Here, of_broker: impl FnOnce
         matches!(request, Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_));
     let result = admin.execute_here(member.name(), request).await.map_err(refusal)?;
     let mut warnings = result.as_array().cloned().unwrap_or_default();
-    let others = if is_of_users { admin.other_brokers(member.name()).await } else { Vec::new() };
+    let mut others =
+        if is_of_users { Vec::from_iter(admin.cluster.broker_names().await) } else { Vec::new() };
+    others.retain(|name| name != member.name());
     if !others.is_empty() {
         warnings.push(json!(format!(
             "This request has changed only {}, and not {}. Use `raftmq user` or /api/v1 to change the whole cluster.",
@@ -144,8 +146,12 @@ pub(super) async fn end_transaction(here: Here, offset: InPath<u64>, body: Body<
 /// The name and the value are in RocketMQ's notation, which the broker reads but the operation does not.
 pub(super) async fn change_setting((member, _): Here, body: Body<SettingBody>) -> Answer {
     let Json(SettingBody { name, value }) = body.map_err(bad_request)?;
-    match running(&member)?.server.change_settings(&[(&name, &value)]).await {
-        Ok(()) => Ok(ok_response()),
+    let (server, changes) = (running(&member)?.server, [(&*name, &*value)]);
+    match server.change_settings(&changes).await {
+        Ok(()) => {
+            server.recorder().note_settings(&changes).await;
+            Ok(ok_response())
+        }
         Err(error @ Error::Setting { .. }) => Err(bad_request(error)),
         Err(error @ Error::OutcomeUnknown(_)) => Err(refusal(ProblemKind::OutcomeUnknown.with(error))),
         Err(error) => Err(refusal(ProblemKind::Unavailable.with(error))),

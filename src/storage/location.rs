@@ -13,8 +13,8 @@ use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
-use raftmq_admin::is_plain_name;
 use raftmq_api::text::quoted;
+use raftmq_cluster::layout::is_plain_name;
 use tokio::time::{Instant, sleep};
 
 use super::bucket_settings::{BodyHash, open_bucket};

@@ -33,9 +33,15 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     },
     CrateRule { name: "remoting", may_use: &["world"], tests_may_use: &["message"] },
     CrateRule { name: "grpc", may_use: &["message", "world"], tests_may_use: &[] },
+    CrateRule { name: "api", may_use: &["access", "message"], tests_may_use: &[] },
+    CrateRule {
+        name: "cluster",
+        may_use: &["access", "api", "broker", "message", "raft", "remoting", "world"],
+        tests_may_use: &["features"],
+    },
     CrateRule {
         name: "front",
-        may_use: &["access", "broker", "grpc", "remoting", "raft", "store", "message", "world"],
+        may_use: &["access", "broker", "cluster", "grpc", "remoting", "raft", "store", "message", "world"],
         tests_may_use: &["features", "testkit"],
     },
     CrateRule {
@@ -44,12 +50,12 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
         tests_may_use: &["features", "testkit"],
     },
     CrateRule { name: "namesrv", may_use: &["access", "remoting", "message", "world"], tests_may_use: &[] },
-    CrateRule { name: "api", may_use: &["access", "message"], tests_may_use: &[] },
     CrateRule { name: "web", may_use: &["api", "message"], tests_may_use: &[] },
     CrateRule {
         name: "service",
         may_use: &[
-            "access", "api", "broker", "client", "front", "message", "raft", "remoting", "store", "world",
+            "access", "api", "broker", "client", "cluster", "front", "message", "raft", "remoting", "store",
+            "world",
         ],
         tests_may_use: &["features"],
     },
@@ -68,8 +74,8 @@ const CRATE_RULES: &[CrateRule<'_>] = &[
     CrateRule {
         name: "src",
         may_use: &[
-            "access", "service", "api", "web", "tls", "bench", "broker", "client", "front", "grpc",
-            "message", "migrate", "namesrv", "raft", "store", "world",
+            "access", "service", "api", "web", "tls", "bench", "broker", "client", "cluster", "front",
+            "grpc", "message", "migrate", "namesrv", "raft", "store", "world",
         ],
         tests_may_use: &["features"],
     },
@@ -246,7 +252,7 @@ fn only_the_leader_folder_proposes() {
         "group.submit(",
     ];
     assert!(!lines_with("broker", &proposals, &[]).is_empty(), "the methods that propose have new names");
-    let violations = ["broker", "front", "service", "src"]
+    let violations = ["broker", "cluster", "front", "service", "src"]
         .map(|name| lines_with(name, &proposals, &["crates/broker/src/leader"]))
         .concat();
     assert!(violations.is_empty(), "write through a `Leadership` instead:\n{}", violations.join("\n"));
@@ -347,7 +353,7 @@ fn features_of(selection: &str) -> BTreeSet<String> {
 #[test]
 fn tests_of_the_large_crates_share_their_compiled_dependencies() {
     let of_workspace = features_of("--workspace");
-    for name in ["", "-admin", "-broker", "-cluster-tests", "-front", "-raft", "-sim", "-store"] {
+    for name in ["", "-admin", "-broker", "-cluster", "-cluster-tests", "-front", "-raft", "-sim", "-store"] {
         let own = features_of(&format!("--package=raftmq{name}"));
         let differing: Vec<_> = own.difference(&of_workspace).collect();
         assert!(

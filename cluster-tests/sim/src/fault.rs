@@ -127,10 +127,12 @@ pub enum FaultKind {
     Neighbours,
     /// An operator adds and retires broker groups, moves replicas and resizes a topic, while nodes and links fail.
     Scaling,
+    /// An operator changes users and settings through every entrance, while broker groups are down, cut off, added and restored.
+    Metadata,
 }
 
 impl FaultKind {
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::Kill,
         Self::PowerLoss,
         Self::PowerLossBehind,
@@ -181,6 +183,7 @@ impl FaultKind {
         Self::Archive,
         Self::Neighbours,
         Self::Scaling,
+        Self::Metadata,
     ];
 
     /// Returns true if this kind has a run of its own, in which one program makes all requests and faults.
@@ -195,6 +198,7 @@ impl FaultKind {
                 | Self::Archive
                 | Self::Neighbours
                 | Self::Scaling
+                | Self::Metadata
         )
     }
 

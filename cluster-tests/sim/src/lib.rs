@@ -21,6 +21,7 @@
 //! | `membership` | runs in which the group's members change: replacement, forced recovery, copies, backups |
 //! | `equal_logs` | checks that all members end up with the same log |
 //! | `neighbours` | runs in which other programs and other broker groups take the space of the disks |
+//! | `metadata` | runs in which an operator changes users and settings while broker groups fail |
 //! | `scaling` | runs in which an operator grows and shrinks the cluster |
 //! | `nemesis` | chooses random faults from the seed and injects them |
 //! | `programs` | the programs that use the cluster in normal runs |
@@ -53,6 +54,7 @@ mod lease_check;
 mod log_copy;
 mod logging;
 mod membership;
+mod metadata;
 mod neighbours;
 mod nemesis;
 mod network;

@@ -22,6 +22,7 @@ use crate::equal_logs::check_logs;
 use crate::fault::FaultKind;
 use crate::log_copy::LogCopy;
 use crate::membership;
+use crate::metadata;
 use crate::neighbours;
 use crate::nemesis::Nemesis;
 use crate::owed::{OperatedPrograms, OutlivingTimers, race_deletions, run_script};
@@ -84,6 +85,7 @@ pub fn run(seed: u64, options: &ScenarioOptions) -> Report {
     if let Some(kind) = options.kinds.get(drawn as usize).filter(|kind| kind.has_script()) {
         return match kind {
             FaultKind::Neighbours => neighbours::run(seed, options),
+            FaultKind::Metadata => metadata::run(seed, options),
             FaultKind::Scaling => scaling::run(seed, options),
             _ => run_script(seed, options, *kind),
         };

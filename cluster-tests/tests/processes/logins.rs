@@ -389,14 +389,9 @@ fn overview_names_the_users_that_differ_until_they_are_copied() {
 }
 
 #[test]
-fn restored_group_disables_the_users_that_were_changed_since_its_backup() {
-    let mut cluster = SecuredCluster::new();
-    cluster.start(1, &["broker-a"], &[1], &[1]);
-    cluster.start(2, &["broker-b"], &[2], &[1]);
-    for node in [1, 2] {
-        cluster.wait_until_ready(node);
-    }
-    let unchanged = [cluster.manage(1, "user add viewer --role view")];
+fn restored_group_gets_the_users_that_were_changed_since_its_backup() {
+    let mut cluster = separate_groups();
+    let unchanged = [cluster.manage(2, "user add viewer --role view")];
     cluster.manage(2, "backup backups");
     let tokens = cluster.replace_initial_logins(1);
     cluster.stop(2);
@@ -406,9 +401,144 @@ fn restored_group_disables_the_users_that_were_changed_since_its_backup() {
     cluster.start(2, &["broker-b"], &[2], &[1]);
     let restored = cluster.address(2, PortKind::Client);
     expect_only_current_logins(restored, &unchanged);
-    wait_until("the stored result of the check", || {
-        cluster.manage(2, "user list --broker broker-b").contains("client, super user, disabled")
-    });
-    cluster.manage(2, "user copy --from broker-a");
     expect_only_current_logins(restored, &tokens);
+    assert!(!cluster.manage(2, "user list --broker broker-b").contains("client"));
+}
+
+/// Starts two broker groups that share only their name server, and know of each other.
+fn separate_groups() -> SecuredCluster {
+    let mut cluster = SecuredCluster::new();
+    cluster.start(1, &["broker-a"], &[1], &[1]);
+    cluster.start(2, &["broker-b"], &[2], &[1]);
+    [1, 2].into_iter().for_each(|node| cluster.wait_until_ready(node));
+    wait_until("the introduction", || {
+        cluster.manage(2, "settings set max_topics 900 --yes").contains("broker-a, broker-b")
+    });
+    cluster
+}
+
+#[test]
+fn separately_founded_group_is_remembered_while_it_is_down_until_it_is_given_up() {
+    let mut cluster = separate_groups();
+    [2, 1].into_iter().for_each(|node| cluster.stop(node));
+    cluster.start(1, &["broker-a"], &[1], &[1]);
+    cluster.wait_until_ready(1);
+    let removal = format!("user remove client --addr {}", cluster.address(1, PortKind::Admin));
+    cluster.folder.expect(&removal, 7, "broker-b is not running");
+    assert!(cluster.manage(1, "group create billing").contains("broker-b is not running"));
+    cluster.manage(1, "cluster retire-broker broker-b --force --yes");
+    let admin = cluster.manage(1, "user set admin --new-secret");
+    cluster.start(2, &["broker-b"], &[2], &[1]);
+    expect_only_current_logins(cluster.address(2, PortKind::Client), &[admin]);
+}
+
+#[test]
+fn revocation_by_mqadmin_reaches_only_the_broker_groups_that_it_could_not_name() {
+    let mut cluster = separate_groups();
+    let shop = cluster.manage(1, "user add shop --role view");
+    let [a, b] = [1, 2].map(|node| cluster.address(node, PortKind::Client));
+    let delete = |name| {
+        let deletion =
+            Command::request(request::AUTH_DELETE_USER, [("username", name)].into_iter().collect());
+        assert_eq!(code_of_answer(a, FIRST_ADMIN, deletion), ACCEPTED);
+    };
+    delete("shop");
+    cluster.stop(2);
+    wait_until("the end of the registration", || {
+        cluster.manage(1, "cluster overview").contains("No name server lists broker-b")
+    });
+    delete("client");
+    cluster.start(2, &["broker-b"], &[2], &[1]);
+    wait_until("the logins", || {
+        assert_ne!(broker_code(b, FIRST_CLIENT), ACCEPTED);
+        broker_code(b, &shop) == ACCEPTED
+    });
+    assert_eq!(broker_code(b, FIRST_CLIENT), REFUSED);
+}
+
+#[test]
+fn drained_group_is_not_missed_after_its_stop() {
+    let mut cluster = separate_groups();
+    let news = |cluster: &SecuredCluster| {
+        fs::read_to_string(cluster.folder.path("n1/audit/changes.log")).unwrap().matches("Reconcile").count()
+    };
+    let before = news(&cluster);
+    cluster.manage(1, "settings set permission read --broker broker-b --yes");
+    wait_until("the news", || news(&cluster) > before);
+    cluster.stop(2);
+    wait_until("a quiet overview", || !cluster.manage(1, "cluster overview").contains("broker-b"));
+    cluster.manage(1, "user remove client");
+}
+
+#[test]
+fn installations_that_meet_keep_their_own_past() {
+    let mut cluster = SecuredCluster::new();
+    cluster.start(2, &["broker-c"], &[2], &[2]);
+    cluster.start(1, &["broker-a", "broker-b"], &[1], &[1]);
+    [1, 2].into_iter().for_each(|node| cluster.wait_until_ready(node));
+    for (node, command) in [
+        (2, "user add early"),
+        (2, "topic create Orders"),
+        (1, "topic create Orders"),
+        (1, "topic delete Orders --yes"),
+        (1, "user remove client"),
+    ] {
+        cluster.manage(node, command);
+    }
+    cluster.stop(2);
+    cluster.start(2, &["broker-c"], &[2], &[1, 2]);
+    cluster.wait_until_ready(2);
+    wait_until("the meeting", || {
+        cluster.manage(1, "settings set max_topics 900 --yes").contains("broker-b, broker-c")
+    });
+    assert!(cluster.manage(2, "topic show Orders").contains("broker-c"));
+    assert_eq!(broker_code(cluster.address(2, PortKind::Client), FIRST_CLIENT), ACCEPTED);
+}
+
+#[test]
+fn neither_a_restore_nor_a_late_creation_shortens_a_retention() {
+    let mut cluster = separate_groups();
+    for command in [
+        "topic create Short",
+        "topic create Long --retention 1h",
+        "backup backups",
+        "topic change Short --retention 1m --yes",
+        "topic change Long --retention 2d --yes",
+        "settings set retention_hours 1 --yes",
+    ] {
+        cluster.manage(2, command);
+    }
+    cluster.stop(2);
+    fs::remove_dir_all(cluster.folder.path("n2")).unwrap();
+    cluster.folder.expect("restore backups --broker broker-b --dir n2 --id 2", 0, "");
+    cluster.manage(1, "topic delete Long --broker broker-a --yes");
+    cluster.manage(1, "topic create Long --retention 1m");
+    // A creation counts as late after three seconds.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    cluster.start(2, &["broker-b"], &[2], &[1]);
+    cluster.wait_until_ready(2);
+    wait_until("the changes", || {
+        cluster.manage(1, "settings set max_topics 800 --yes").contains("broker-a, broker-b")
+    });
+    let hours = ["Short", "Long"].map(|topic| {
+        let shown: serde_json::Value =
+            serde_json::from_str(&cluster.manage(2, &format!("topic show {topic} --json"))).unwrap();
+        shown["configs"][1]["retention_ms"].as_u64().unwrap() / 3_600_000
+    });
+    assert_eq!(hours, [72, 48]);
+}
+
+#[test]
+fn change_for_the_cluster_respects_the_users_that_only_one_broker_group_has() {
+    let mut cluster = separate_groups();
+    cluster.manage(1, "user remove client --broker broker-b");
+    let local = cluster.manage(1, "user add local --role view --broker broker-b");
+    let address = cluster.address(1, PortKind::Admin);
+    cluster.folder.expect(&format!("user remove admin --addr {address}"), 7, "last enabled super user");
+    cluster.stop(2);
+    cluster.folder.expect(&format!("user set local --enabled false --addr {address}"), 7, "broker-b");
+    cluster.start(2, &["broker-b"], &[2], &[1]);
+    let broker_b = cluster.address(2, PortKind::Client);
+    wait_until("the logins", || broker_code(broker_b, FIRST_ADMIN) == ACCEPTED);
+    assert_eq!(broker_code(broker_b, &local), REFUSED);
 }

@@ -1,11 +1,15 @@
 //! A cluster that grows and shrinks while it runs.
 
+mod metadata;
+mod upgrade;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
-use std::process::Child;
+use std::path::PathBuf;
+use std::process::{Child, Command};
 
 use raftmq_cluster_tests::attack::encode_request;
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
@@ -30,13 +34,15 @@ struct Cluster {
     processes: BTreeMap<u64, Child>,
     /// Further flags for all nodes.
     flags: &'static str,
+    /// The binary of the nodes that start next, unless it is this build.
+    binary: Option<PathBuf>,
 }
 
 impl Cluster {
     fn new() -> Self {
         let ports = (1..=6).map(|node| (node, PortBlock::reserve().unwrap())).collect();
         let guard = ProcessGroupGuard::new().unwrap();
-        Self { folder: Folder::new(), guard, ports, processes: BTreeMap::new(), flags: "" }
+        Self { folder: Folder::new(), guard, ports, processes: BTreeMap::new(), flags: "", binary: None }
     }
 
     /// Commands log in with the key of the nodes.
@@ -77,6 +83,10 @@ impl Cluster {
         let log =
             fs::File::options().create(true).append(true).open(self.folder.path(&format!("n{node}.log")));
         let mut command = self.folder.command(&command);
+        if let Some(binary) = &self.binary {
+            let own = std::mem::replace(&mut command, Command::new(binary));
+            command.args(own.get_args()).current_dir(self.folder.path(""));
+        }
         command.stderr(log.unwrap()).process_group(self.guard.process_group());
         self.processes.insert(node, command.spawn().unwrap());
     }
@@ -495,9 +505,7 @@ fn restored_first_broker_group_checks_its_users_against_one_that_registers_late(
     let broker_a = cluster.client_address(1, 10_911);
     wait_until("the logins", || broker_code(broker_a, &kept) == ACCEPTED);
     cluster.start(&[4]);
-    wait_until("the check", || {
-        cluster.succeed(1, "user list --broker broker-a").contains("bob, super user, disabled")
-    });
+    wait_until("the check", || !cluster.succeed(1, "user list --broker broker-a").contains("bob"));
     for broker in [broker_a, broker_b] {
         wait_until("the logins", || {
             broker_code(broker, &kept) == ACCEPTED && broker_code(broker, &revoked) != ACCEPTED

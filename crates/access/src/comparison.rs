@@ -38,18 +38,25 @@ impl Directory {
         edits
     }
 
-    /// Returns the edits that disable the users, and remove the trusted addresses, that `kept` does not have.
-    pub fn edits_disabling_all_but(&self, kept: &Self) -> Vec<Edit> {
-        let others = self.users().filter(|user| user.is_enabled && kept.user(&user.name).is_none());
+    /// Returns the edits that disable the users, and remove the trusted addresses, that [`Self::without_outdated`] leaves out.
+    /// A disabled user gets the newest values that the `others` have, so that enabling it brings no old secret back.
+    pub fn edits_disabling_outdated(&self, others: &[&Self], key: &AclKey) -> Vec<Edit> {
+        let kept = self.without_outdated(others.iter().copied(), key);
+        let newest = others.iter().max_by_key(|other| other.changed_ms());
+        let disabled = self.users().filter(|user| kept.user(&user.name).is_none()).map(|user| {
+            let current = newest.and_then(|newest| newest.user(&user.name)).map_or(user, AsRef::as_ref);
+            User { is_enabled: false, ..current.clone() }
+        });
         let mut edits: Vec<_> =
-            others.map(|user| Edit::PutUser(User { is_enabled: false, ..user.clone() })).collect();
+            disabled.filter(|user| !self.has_equal(user, key)).map(Edit::PutUser).collect();
         if self.trusted_addresses() != kept.trusted_addresses() {
             edits.push(Edit::SetTrustedAddresses(kept.trusted_addresses().to_vec()));
         }
         edits
     }
 
-    fn has_equal(&self, user: &User, key: &AclKey) -> bool {
+    /// Returns true if this directory has the user with the same secret and the same rights.
+    pub fn has_equal(&self, user: &User, key: &AclKey) -> bool {
         let User { name, secret, is_super, is_enabled, trusted_addresses, rules, limits } = user;
         let Some(namesake) = self.user(name) else { return false };
         let has_same_secret = *secret == namesake.secret
@@ -123,6 +130,9 @@ accounts:
         let kept = before.without_outdated([&after], &key());
         assert_eq!(names(&kept), ["unchanged"]);
         assert_eq!(kept.trusted_addresses(), after.trusted_addresses());
+        let renewed = User { is_enabled: false, ..User::clone(after.user("renewed").unwrap()) };
+        let edits = before.edits_disabling_outdated(&[&after], &key());
+        assert!(edits.len() == 5 && edits.contains(&Edit::PutUser(renewed)), "{edits:?}");
         assert_eq!(kept.revision(), before.revision());
         assert_eq!(after.without_outdated([&before, &Directory::default()], &key()), after);
     }

@@ -135,7 +135,7 @@ impl Directory {
     }
 
     /// Returns a copy of the same version that has only some of the users and trusted addresses.
-    pub(crate) fn filtered(
+    pub fn filtered(
         &self,
         keeps_user: impl Fn(&User) -> bool,
         keeps_address: impl Fn(&AddressPattern) -> bool,

@@ -122,6 +122,11 @@ impl AclKey {
         URL_SAFE_NO_PAD.encode(hmac::sign(&self.cookies, &[text.as_bytes(), b"\0", &secret.bytes].concat()))
     }
 
+    /// Signs an answer to another node, which cannot tell otherwise that the sender has this key.
+    pub fn sign_answer(&self, text: &str) -> String {
+        URL_SAFE_NO_PAD.encode(hmac::sign(&self.cookies, &[b"\0answer\0", text.as_bytes()].concat()))
+    }
+
     /// Compares two secrets in a time that does not depend on where they differ.
     pub fn are_equal(&self, a: &str, b: &str) -> bool {
         hmac::verify(&self.cookies, a.as_bytes(), hmac::sign(&self.cookies, b.as_bytes()).as_ref()).is_ok()

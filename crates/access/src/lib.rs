@@ -8,6 +8,7 @@
 //! | `key` | the cluster's key, which encrypts secrets and authenticates nodes |
 //! | `directory` | users and trusted addresses, which a group replicates |
 //! | `comparison` | the differences between the users of two broker groups |
+//! | `user_part` | the values of a user that change independently |
 //! | `editor` | checks an operator's request, and turns it into edits of the directory |
 //! | `plain_acl` | the accounts of ACL 1.0 as users |
 //! | `acl_file` | reads `plain_acl.yml` |
@@ -31,6 +32,7 @@ mod rate_limit;
 mod rule;
 #[cfg(test)]
 mod tests;
+mod user_part;
 
 pub use acl_file::{LineReport, decode_text, read_acl_file};
 pub use address::AddressPattern;
@@ -43,6 +45,7 @@ pub use grants::Grants;
 pub use key::{AclKey, SealedSecret};
 pub use plain_acl::{PlainAccount, PlainAcl, PlainPermission};
 pub use rule::{Action, Actions, Resource, ResourceKind, ResourcePattern, Rule, Rules};
+pub use user_part::{UserField, UserPart};
 
 /// A connection pauses this long after a failed authentication, which slows down the guessing of secrets.
 pub const FAILED_AUTHENTICATION_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);

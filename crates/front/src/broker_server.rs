@@ -1,6 +1,6 @@
 //! Serves one Raft group to RocketMQ clients, from start to stop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,9 +15,12 @@ use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 use raftmq_broker::metadata::{GroupDeletion, RequestModeChange, TopicChange, TopicDeletion};
 use raftmq_broker::observe::report::{GroupReport, report_group};
 use raftmq_broker::retain::retention::Retention;
+use raftmq_broker::state::Subject;
 use raftmq_broker::state::Topic;
 use raftmq_broker::state::{State, Views};
 use raftmq_broker::{Broker, Error};
+use raftmq_cluster::layout::VIP_PORT_DISTANCE;
+use raftmq_cluster::records::{Reach, Recorder, UserChange};
 use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
 use raftmq_remoting::Command;
@@ -187,9 +190,6 @@ pub async fn serve_grpc(
         grpc::connection::serve(home, Some(Box::new(groups)), stream, peer).await;
     }
 }
-
-/// Difference between the client port and the VIP port, as in RocketMQ's `MixAll.brokerVIPChannel`.
-pub const VIP_PORT_DISTANCE: u16 = 2;
 
 /// Returns the address of RocketMQ's VIP channel: the client address with the port number minus two. By default, Java clients up
 /// to 4.4 use it to send messages and to query and commit offsets. They derive it from the address in the topic's route.
@@ -368,17 +368,38 @@ impl BrokerServer {
     pub async fn change_users(
         &self,
         lockout: Lockout,
+        change: &UserChange,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
-        self.context.change_users_with(lockout, edit).await
+        self.context.change_users_with(lockout, change, edit).await
     }
 
     /// Makes this broker group's users and trusted addresses equal to those of the broker group `source`.
     ///
     /// # Errors
     /// The source does not answer, the copy would take away the last enabled super user, or this member is not the leader.
-    pub async fn copy_users(&self, source: &str) -> Result<(), UserChangeError> {
-        self.context.copy_users(source).await
+    pub async fn copy_users(&self, source: &str, reach: Reach) -> Result<(), UserChangeError> {
+        self.context.copy_users(source, reach).await
+    }
+
+    /// Gives this new broker group the users of the broker group `home`.
+    ///
+    /// # Errors
+    /// The home does not answer, or this member is not the leader.
+    pub async fn inherit_users(&self, home: &str) -> Result<(), UserChangeError> {
+        self.context.inherit_users(home).await
+    }
+
+    /// Makes these users equal to their records.
+    ///
+    /// # Errors
+    /// This member has no key, or is not the leader.
+    pub async fn reconcile_users(&self, subjects: &BTreeSet<Subject>) -> Result<(), UserChangeError> {
+        self.context.reconcile_users(subjects).await
+    }
+
+    pub fn recorder(&self) -> Recorder<'_> {
+        self.context.recorder()
     }
 
     /// Like [`Self::copy_users`], but makes only the selected edits. Returns their number.

@@ -50,7 +50,7 @@ mod reply;
 #[cfg(test)]
 mod tests;
 
-pub use broker_server::{BrokerServer, VIP_PORT_DISTANCE, serve_grpc, start, vip_address};
+pub use broker_server::{BrokerServer, serve_grpc, start, vip_address};
 pub use group::broadcasters::BroadcasterName;
 pub use group::config::BrokerConfig;
 pub use group::other_groups::query_route;

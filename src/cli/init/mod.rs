@@ -14,7 +14,7 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use raftmq_admin::is_plain_name;
+use raftmq_cluster::layout::is_plain_name;
 
 use self::plan::{Plan, SharedAddress, host_of, ip_of};
 use self::steps::Occasion;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_admin::reachable_address;
 use raftmq_api::{ProblemKind, Request, Service};
 use raftmq_client::{Client, ClientConfig};
+use raftmq_cluster::reachable_address;
 use raftmq_message::topic::AUTO_CREATE_TOPIC;
 use raftmq_world::World;
 use tokio::time::{sleep, timeout};

@@ -42,6 +42,7 @@ runs! {
     full_disks_expire_no_young_messages: 1, [OtherFiles, Outage, JoiningNode], QUICK;
     other_programs_end_no_member_and_cost_no_message_while_a_majority_has_room: 4, [Neighbours], "";
     cluster_scales_without_losing_a_message_or_an_order_or_a_revocation: 1, [Scaling], "--seconds 60";
+    every_broker_group_ends_with_the_metadata_that_operators_have_set: 1, [Metadata], "--seconds 90";
     wrong_clock_expires_no_young_messages: 2, [WrongClock, Kill], QUICK;
 
     members_left_out_by_forced_recovery_stop: 2, [ForcedRecovery], "--seconds 10";

@@ -13,6 +13,7 @@ use super::lanes::{LaneChecks, store_lane};
 use super::names::check_group_name;
 use super::perm::READ_WRITE;
 use super::topics::TopicRegistry;
+use super::unused_lanes::UnusedLanes;
 use crate::consume::retry_queues::{is_for_pops_only, queues_for_priorities};
 use crate::error::{Error, LimitReached};
 use crate::leader::{Entry, Leadership, in_time};
@@ -30,6 +31,7 @@ pub struct ConsumerGroupRegistry {
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) topics: Arc<TopicRegistry>,
     lanes: LaneChecks,
+    pub unused_lanes: UnusedLanes,
     /// A change reads the present settings, so changes must not overlap.
     turn: tokio::sync::Mutex<()>,
 }
@@ -41,7 +43,14 @@ impl ConsumerGroupRegistry {
         topics: Arc<TopicRegistry>,
         lanes: LaneChecks,
     ) -> Self {
-        Self { replica, dynamic_config, topics, lanes, turn: tokio::sync::Mutex::new(()) }
+        Self {
+            replica,
+            dynamic_config,
+            topics,
+            lanes,
+            unused_lanes: UnusedLanes::default(),
+            turn: tokio::sync::Mutex::new(()),
+        }
     }
 
     pub(super) fn groups_max(&self) -> usize {

@@ -14,7 +14,7 @@
 //! | `entries` | adds entries to a table that has a limit |
 //! | `error` | the reasons why a change breaks a rule |
 //! | [`dynamic_config`], [`setting_format`] | settings that operators change at run time; their notations |
-//! | `lanes` | the rules for creating, changing and deleting lanes |
+//! | `lanes`, `unused_lanes` | the rules for creating, changing and deleting lanes; those without consumers |
 //! | [`names`], [`perm`] | checks of group names; permissions of topics |
 //! | [`rocketmq_limits`] | RocketMQ's narrower limits, which a setting applies |
 
@@ -34,6 +34,7 @@ pub mod setting_format;
 mod system_topics;
 mod topic_change;
 mod topics;
+mod unused_lanes;
 
 pub use crate::state::perm;
 pub use attributes::AttributeChanges;
@@ -48,3 +49,4 @@ pub use request_modes::RequestModeChange;
 pub(crate) use system_topics::SystemTopics;
 pub use topic_change::{PermissionChange, TopicChange};
 pub use topics::{AUTO_CREATED_TOPIC_QUEUES_MAX, TopicRegistry, TopicToCreate};
+pub use unused_lanes::{Disuse, UnusedLanes};

@@ -289,6 +289,7 @@ fn measure(
             remedy: "shorten long filters, or stop unused consumers",
         },
         TableUsage::dropping_oldest("journal", state.journal.count()),
+        TableUsage::dropping_oldest("records", state.records.read(|stored| stored.set.droppable_count())),
         TableUsage::dropping_oldest("recent_deletions", state.recent_deletion_count()),
     ];
     usages.extend(measure_soft_limits(state, limits));
@@ -301,8 +302,8 @@ fn measure_soft_limits(state: &State, limits: TableLimits) -> Vec<TableUsage> {
     vec![
         TableUsage {
             label: "changed_users",
-            what: "changed and removed users in the journal",
-            count: state.journal.kept_count(),
+            what: "records of changed and removed users",
+            count: state.journal.kept_count().max(state.records.read(|stored| stored.set.kept_count())),
             limit: Some(100_000),
             remedy: "give users new secrets instead of new names",
         },
@@ -480,7 +481,10 @@ mod tests {
     fn every_table_is_warned_of_unless_it_drops_its_oldest_entries() {
         let state = State::default();
         let silent = usages_of(&state).into_iter().filter(|usage| usage.limit.is_none());
-        assert_eq!(Vec::from_iter(silent.map(|usage| usage.label)), ["journal", "recent_deletions"]);
+        assert_eq!(
+            Vec::from_iter(silent.map(|usage| usage.label)),
+            ["journal", "records", "recent_deletions"]
+        );
         for number in 0..80_000 {
             let cutoff = RetryCutoff::new(&number.to_string(), None, 9);
             state.retry_cutoffs.apply(NamedCommand::Put(cutoff)).unwrap();

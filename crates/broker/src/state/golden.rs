@@ -385,7 +385,42 @@ fn changes() -> Vec<(&'static str, Change)> {
         ),
         ("level recall deleted", change::<LevelRecalls>(NamedCommand::Delete { name: "3/7".into() })),
         ("level recall put", change::<LevelRecalls>(NamedCommand::Put(LevelRecall::new(18, 2)))),
+        (
+            "records merged",
+            change::<Records>(RecordCommand::Merge {
+                records: sample_records(Scope::Among(["b".into()].into())),
+                are_applied: false,
+            }),
+        ),
+        ("records applied", change::<Records>(RecordCommand::Applied(vec![2]))),
+        ("records concluded", change::<Records>(RecordCommand::Conclude { are_valid: true })),
+        (
+            "records proposed",
+            change::<Records>(RecordCommand::Propose(sample_records(Scope::Only("b".into())))),
+        ),
     ]
+}
+
+fn sample_records(scope: Scope) -> Vec<Record> {
+    use SubjectKind as Kind;
+    [
+        Kind::Broker,
+        Kind::Upgrade,
+        Kind::AllUsers,
+        Kind::User,
+        Kind::TrustedAddresses,
+        Kind::Setting,
+        Kind::Topic,
+        Kind::Group,
+    ]
+    .map(|kind| Record {
+        version: 9,
+        subject: kind.named("n"),
+        field: "f".into(),
+        scope: scope.clone(),
+        value: vec![7],
+    })
+    .into()
 }
 
 fn sample_broadcaster() -> Broadcaster {
@@ -527,7 +562,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        26,
+        27,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

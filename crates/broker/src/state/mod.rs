@@ -30,13 +30,14 @@
 //! | [`LayoutTable`] | 23 | the nodes and the broker groups of the cluster, if this broker group keeps them |
 //! | [`Barriers`] | 24 | the changes of topics' queues for which orderly consumers wait |
 //! | [`Handover`] | 25 | the last steps of a broker group that is being retired |
-//! | [`Journal`] | 26 | the changes that apply to the whole cluster, and how far this broker group has followed them |
+//! | [`Journal`] | 26 | the changes for the whole cluster at feature level 9, and how far this broker group has followed them |
 //! | [`Deferred`] | 27 | the messages that consumers have passed over although their consumer group is owed them |
 //! | [`ResetFloors`] | 28 | the offsets to which consumer groups were reset last |
 //! | [`Deployments`] | 29 | the consumer groups whose consumers disagree or are drained |
 //! | [`Lanes`] | 31 | the rules of lanes, with the positions from which they apply |
 //! | [`Broadcasters`] | 32 | the broadcasting consumers that run or have run, with their topics |
 //! | [`LevelRecalls`] | 33 | the messages with a delay level that an operator has cancelled |
+//! | [`Records`] | 34 | the users, settings, topics and consumer groups that operators want the cluster to have |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -85,6 +86,8 @@ mod pops;
 mod producer_keys;
 mod recalls;
 mod recent_deletions;
+mod record_set;
+mod records;
 mod removals;
 mod request_modes;
 mod rescues;
@@ -148,6 +151,8 @@ pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
 pub(crate) use recent_deletions::{DELETIONS_FEATURE_LEVEL, OffsetHolder, StartMark};
 pub use recent_deletions::{DeletionCommand, RecentDeletions};
+pub use record_set::{Record, RecordSet, Scope, Subject, SubjectKind};
+pub use records::{RecordCommand, Records, StoredRecords};
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
@@ -163,7 +168,7 @@ pub use unused_groups::{UnusedGroupCommand, UnusedGroups};
 pub use users::{UserCommand, Users};
 
 /// The highest feature level (format version of replicated changes) that this release can read.
-pub const FEATURE_LEVEL: FeatureLevel = 9;
+pub const FEATURE_LEVEL: FeatureLevel = 10;
 
 /// Handles to all tables. Clones share the same tables.
 #[derive(Clone, Debug)]
@@ -201,6 +206,7 @@ pub struct State {
     pub barriers: Arc<Barriers>,
     pub handover: Arc<Handover>,
     pub journal: Arc<Journal>,
+    pub records: Arc<Records>,
     pub deferred: Arc<Deferred>,
     pub reset_floors: Arc<ResetFloors>,
     pub deployments: Arc<Deployments>,
@@ -256,6 +262,7 @@ impl Default for State {
             barriers: Arc::default(),
             handover: Arc::default(),
             journal: Arc::default(),
+            records: Arc::default(),
         }
     }
 }
@@ -316,6 +323,7 @@ impl State {
             .with(self.lanes.clone())
             .with(self.broadcasters.clone())
             .with(self.level_recalls.clone())
+            .with(self.records.clone())
     }
 }
 

@@ -6,11 +6,16 @@ use std::sync::Arc;
 use raftmq_broker::Error;
 use raftmq_broker::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
 use raftmq_broker::state::SubscriptionGroup;
+use raftmq_cluster::records::Recorder;
 
 use super::group_context::GroupContext;
 use crate::reply::Refusal;
 
 impl GroupContext {
+    pub(crate) fn recorder(&self) -> Recorder<'_> {
+        Recorder { replica: &self.replica, broker: &self.config.broker_name }
+    }
+
     /// Runs an operation that may change topics, then waits until the change is registered at the name servers. A client that
     /// queries a route after getting its answer therefore sees the change.
     pub(crate) async fn change_topics<T>(

@@ -1,6 +1,8 @@
 //! Recognizes users that come from a backup or from a recovered directory. They lack all changes that the cluster has made
-//! since, so they may include secrets that were replaced.
+//! since, so they may include secrets that were replaced. The check is needed only if this broker group or another one
+//! kept no records at the time of the backup.
 
+use raftmq_cluster::records::roster;
 use raftmq_raft::GroupId;
 
 use crate::group::group_context::GroupContext;
@@ -15,7 +17,13 @@ impl GroupContext {
         let users = self.state.users.directory();
         let group_id: GroupId = self.replica.group().status().group_id?.parse().ok()?;
         let restore_ms = group_id.forced_ms().filter(|_| !group_id.is_copy())?;
-        (users.version() > 0 && users.changed_ms() < restore_ms).then_some(restore_ms)
+        (users.version() > 0
+            && users.changed_ms() < restore_ms
+            && !self.recorder().read(|set| {
+                roster::is_seeded(set, &self.config.broker_name)
+                    && roster::without_records(set, restore_ms.cast_unsigned()).is_empty()
+            }))
+        .then_some(restore_ms)
     }
 
     /// Returns true if a lookup has reached every broker group. The name servers of a restored first broker group have only

@@ -1,6 +1,6 @@
 //! Asks the leaders of all broker groups of a cluster for their users. Only a leader answers, so no answer is outdated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,6 +143,18 @@ impl UserLookup {
             .is_some_and(|names| names.iter().all(|name| found.answered.contains_key(name)));
         self.last_answers.lock().clone_from(&found.answered);
         found
+    }
+
+    /// Returns the broker groups that every answering name server lists.
+    pub(crate) async fn registered(&self, cluster: &str, name_servers: &[String]) -> BTreeSet<String> {
+        let listings = join_all(name_servers.iter().map(|address| self.list_brokers(address, cluster))).await;
+        let names = |listing: Listing| listing.brokers.into_iter().map(|broker| broker.broker_name).collect();
+        listings
+            .into_iter()
+            .flatten()
+            .map(names)
+            .reduce(|all: BTreeSet<_>, one| &all & &one)
+            .unwrap_or_default()
     }
 
     /// Returns `None` if the name server does not answer, or refuses this node.

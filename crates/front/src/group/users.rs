@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use raftmq_access::{
     AccessControl, AclKey, Action, Actions, Directory, DirectoryChange, Edit, EditError, Editor, Need,
+    UserField,
 };
 use raftmq_broker::Error;
 use raftmq_broker::leader::{Entry, Leadership};
-use raftmq_broker::state::{UserCommand, Users};
+use raftmq_broker::state::{Subject, SubjectKind, UserCommand, Users};
+use raftmq_cluster::records::{Named, Reach, UserChange, View, roster};
 use raftmq_message::record::RecordView;
 use raftmq_raft::{CHANGE_BYTES_MAX, Change, Purpose};
 use raftmq_remoting::codes::{request, response};
@@ -67,6 +69,10 @@ pub enum UserChangeError {
          remove` or `raftmq user set`"
     )]
     Lockout(String),
+    #[error(
+        "the outcome is unknown: the change is stored, and the leader applies it as soon as it can ({0})"
+    )]
+    Unfinished(Box<Self>),
     #[error(transparent)]
     Edit(#[from] EditError),
     #[error(transparent)]
@@ -92,6 +98,9 @@ impl From<UserChangeError> for Refusal {
             UserChangeError::Edit(_) => Self::invalid_parameter(error.to_string()),
             UserChangeError::UsersUnknown(_) | UserChangeError::NoSource(_) => {
                 Self::unavailable(error.to_string())
+            }
+            UserChangeError::Unfinished(_) => {
+                Self::unavailable(error.to_string()).because(RefusalReason::OutcomeUnknown)
             }
             UserChangeError::Group(error) => error.into(),
         }
@@ -158,26 +167,41 @@ impl GroupContext {
         }
     }
 
-    /// Replicates the edits that `edit` makes for the present users. On return, no connection to this member can use a right that the
-    /// edits have taken away. The last enabled super user stays.
+    /// Makes a change for mqadmin, which sends it to each registered broker that it means. The last enabled super user stays.
     pub(crate) async fn change_users(
         &self,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
-        self.change_users_with(Lockout::Refused, edit).await
+        self.change_named_fields(BTreeSet::new(), edit).await
     }
 
+    /// The `fields` reach the unregistered broker groups even if they do not change here.
+    pub(crate) async fn change_named_fields(
+        &self,
+        fields: BTreeSet<UserField>,
+        edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
+    ) -> Result<(), UserChangeError> {
+        let mut others = self.recorder().read(roster::names);
+        others.remove(&self.config.broker_name);
+        if !others.is_empty() {
+            let name_servers = self.registration_status.addresses();
+            others =
+                &others - &self.process.user_lookup().registered(&self.config.cluster, &name_servers).await;
+        }
+        let change = UserChange { reach: Reach::OwnAndUnregistered(others), named: Named::Fields(fields) };
+        self.change_users_with(Lockout::Refused, &change, edit).await
+    }
+
+    /// Replicates the edits that `edit` makes for the present users. On return, no connection to this member can use a right that the
+    /// edits have taken away.
     pub(crate) async fn change_users_with(
         &self,
         lockout: Lockout,
+        change: &UserChange,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
         let turn = self.take_user_turn().await?;
-        match turn.store_first_users().await {
-            // Until logins are checked, an operator may create the first users while a name server is down.
-            Err(UserChangeError::UsersUnknown(_)) if self.enforced_access().is_none() => {}
-            stored => stored?,
-        }
+        turn.begin_with_first_users().await?;
         // A revocation must not wait long for a broker group that is lost, so the check ends with the groups that answer.
         if self.unchecked_restore_ms().is_some() {
             let began = Instant::now();
@@ -186,7 +210,15 @@ impl GroupContext {
             }
             turn.end_check().await?;
         }
-        turn.edit(lockout, edit).await?;
+        let named = turn.edits(edit)?;
+        let directory = turn.directory();
+        let edits: Vec<_> = named.iter().filter(|edit| directory.is_changed_by(edit)).cloned().collect();
+        if let Some(name) = lost_last_super_user(&directory, &edits).filter(|_| lockout == Lockout::Refused) {
+            return Err(UserChangeError::Lockout(name.to_owned()));
+        }
+        // A user that is too large for the log must get no records.
+        turn.change_of(edits.clone(), i64::MAX)?;
+        turn.record_and_propose(change, &named, edits).await?;
         drop(turn);
         self.wait_for_own_users().await;
         Ok(())
@@ -200,15 +232,41 @@ impl GroupContext {
 
     /// Makes this broker group's users and trusted addresses equal to those of another one, unless that would take
     /// away its last enabled super user.
-    pub(crate) async fn copy_users(&self, source: &str) -> Result<(), UserChangeError> {
-        let (turn, edits) = self.edits_towards(source).await?;
+    pub(crate) async fn copy_users(&self, source: &str, reach: Reach) -> Result<(), UserChangeError> {
+        let (turn, users) = self.users_of(source).await?;
+        let edits = turn.directory().edits_towards(&users, turn.key);
         if lost_last_super_user(&turn.directory(), &edits).is_some() {
             let to = self.config.broker_name.clone();
             return Err(UserChangeError::LastSuperUser { from: source.to_owned(), to });
         }
-        turn.propose_in_parts(edits).await?;
+        let addresses = Edit::SetTrustedAddresses(users.trusted_addresses().to_vec());
+        let named: Vec<_> = users.users().cloned().map(Edit::PutUser).chain([addresses]).collect();
+        turn.record_and_propose(&UserChange { reach, named: Named::AllUsers }, &named, edits).await?;
+        turn.end_check().await?;
         drop(turn);
         self.wait_for_own_users().await;
+        Ok(())
+    }
+
+    /// The copy is no override, so the records of this broker group hold on top of it.
+    pub(crate) async fn inherit_users(&self, home: &str) -> Result<(), UserChangeError> {
+        let (turn, users) = self.users_of(home).await?;
+        let mut users = Arc::unwrap_or_clone(users);
+        let edits = turn.edits_of_records(&users, &[SubjectKind::AllUsers.named("")].into());
+        users.apply(DirectoryChange { base_version: users.version(), now_ms: 0, edits });
+        turn.propose_any(turn.directory().edits_towards(&users, turn.key)).await
+    }
+
+    /// The cluster has decided on these changes already, so they may also take away the last super user.
+    pub(crate) async fn reconcile_users(&self, subjects: &BTreeSet<Subject>) -> Result<(), UserChangeError> {
+        let turn = self.take_user_turn().await?;
+        turn.begin_with_first_users().await?;
+        let edits = turn.edits_of_records(&turn.directory(), subjects);
+        if !edits.is_empty() {
+            turn.propose_in_parts(edits).await?;
+            drop(turn);
+            self.wait_for_own_users().await;
+        }
         Ok(())
     }
 
@@ -219,21 +277,24 @@ impl GroupContext {
         source: &str,
         is_selected: impl Fn(&Edit) -> bool,
     ) -> Result<usize, UserChangeError> {
-        let (turn, mut edits) = self.edits_towards(source).await?;
+        let (turn, users) = self.users_of(source).await?;
+        let mut edits = turn.directory().edits_towards(&users, turn.key);
         edits.retain(is_selected);
         let count = edits.len();
-        if count > 0 {
-            turn.propose_in_parts(edits).await?;
-        }
+        turn.record_and_propose(
+            &UserChange { reach: Reach::Own, named: Named::WholeUsers },
+            &edits.clone(),
+            edits,
+        )
+        .await?;
         Ok(count)
     }
 
-    async fn edits_towards(&self, source: &str) -> Result<(UserTurn<'_>, Vec<Edit>), UserChangeError> {
+    async fn users_of(&self, source: &str) -> Result<(UserTurn<'_>, Arc<Directory>), UserChangeError> {
         let turn = self.take_user_turn().await?;
         let users = self.look_up_users().await.answered.remove(source).filter(|users| users.version() > 0);
         let users = users.ok_or_else(|| UserChangeError::NoSource(source.to_owned()))?;
-        let edits = turn.directory().edits_towards(&users, turn.key);
-        Ok((turn, edits))
+        Ok((turn, users))
     }
 
     async fn take_user_turn(&self) -> Result<UserTurn<'_>, UserChangeError> {
@@ -305,17 +366,23 @@ impl UserTurn<'_> {
         if self.directory().version() > 0 {
             return Ok(());
         }
+        let version = self.context.recorder().next_version();
         let found = self.context.look_up_users().await;
         let source = match FirstUsers::decide(&found, self.key) {
             FirstUsers::Unknown(reason) => return Err(UserChangeError::UsersUnknown(reason)),
             FirstUsers::OfCluster(users) => {
+                self.context.recorder().enter(version).await?;
                 self.propose_in_parts(self.directory().edits_towards(&users, self.key)).await?;
                 warn_of_missing_users(&users, &found);
                 "the other broker groups"
             }
             FirstUsers::OfFile => {
                 let Some(initial) = &self.context.config.initial_users else { return Ok(()) };
-                self.edit(Lockout::Refused, |editor| initial.edits(editor)).await?;
+                let mut edits = self.edits(|editor| initial.edits(editor))?;
+                edits.retain(|edit| self.directory().is_changed_by(edit));
+                if !edits.is_empty() {
+                    self.propose(edits).await?;
+                }
                 "initial_acl_file"
             }
         };
@@ -324,6 +391,14 @@ impl UserTurn<'_> {
             tracing::info!(users = directory.users().len(), source, "the broker group has its first users");
         }
         Ok(())
+    }
+
+    async fn begin_with_first_users(&self) -> Result<(), UserChangeError> {
+        match self.store_first_users().await {
+            // Until logins are checked, an operator may create the first users while a name server is down.
+            Err(UserChangeError::UsersUnknown(_)) if self.context.enforced_access().is_none() => Ok(()),
+            stored => stored,
+        }
     }
 
     /// Gives a new broker group its first users, or checks the users of a restored one until all groups have answered.
@@ -345,8 +420,8 @@ impl UserTurn<'_> {
     async fn check_restored_users(&self) -> Result<bool, UserChangeError> {
         let found = self.context.look_up_users().await;
         let restored = self.directory();
-        let kept = restored.without_outdated(found.answered.values().map(Arc::as_ref), self.key);
-        let edits = restored.edits_disabling_all_but(&kept);
+        let edits = restored
+            .edits_disabling_outdated(&Vec::from_iter(found.answered.values().map(Arc::as_ref)), self.key);
         if !edits.is_empty() {
             tracing::warn!(
                 event = "no-users",
@@ -362,19 +437,44 @@ impl UserTurn<'_> {
         Ok(self.context.is_whole_cluster(&found))
     }
 
-    async fn edit(
+    fn edits(
         &self,
-        lockout: Lockout,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
+    ) -> Result<Vec<Edit>, EditError> {
+        edit(&Editor {
+            directory: &self.directory(),
+            key: self.key,
+            salt: self.context.process.world.random.number(),
+        })
+    }
+
+    fn edits_of_records(&self, users: &Directory, subjects: &BTreeSet<Subject>) -> Vec<Edit> {
+        let recorder = self.context.recorder();
+        recorder.read(|set| View::new(set, recorder.broker).edits(users, subjects, self.key))
+    }
+
+    /// Stores the records of all that a change has `named`, and then makes the `edits` that this broker group needs for it.
+    async fn record_and_propose(
+        &self,
+        change: &UserChange,
+        named: &[Edit],
+        edits: Vec<Edit>,
     ) -> Result<(), UserChangeError> {
-        let directory = self.directory();
-        let salt = self.context.process.world.random.number();
-        let mut edits = edit(&Editor { directory: &directory, key: self.key, salt })?;
-        edits.retain(|edit| directory.is_changed_by(edit));
-        if let Some(name) = lost_last_super_user(&directory, &edits).filter(|_| lockout == Lockout::Refused) {
-            return Err(UserChangeError::Lockout(name.to_owned()));
-        }
-        if edits.is_empty() { Ok(()) } else { self.propose(edits).await }
+        let recorder = self.context.recorder();
+        recorder.record_edits(change, &self.directory(), named).await?;
+        let proposed = self.propose_any(edits).await;
+        proposed.map_err(|error| {
+            if recorder.is_enabled() { UserChangeError::Unfinished(error.into()) } else { error }
+        })
+    }
+
+    async fn propose_any(&self, edits: Vec<Edit>) -> Result<(), UserChangeError> {
+        if edits.is_empty() { Ok(()) } else { self.propose_in_parts(edits).await }
+    }
+
+    fn change_of(&self, edits: Vec<Edit>, now_ms: i64) -> Result<Change, Error> {
+        let change = DirectoryChange { base_version: self.directory().version(), now_ms, edits };
+        Ok(Change::new::<Users>(&UserCommand::Change(change))?)
     }
 
     /// Proposes edits that may not fit into one log entry. It raises the version of the users even if there are no edits.
@@ -393,8 +493,7 @@ impl UserTurn<'_> {
 
     async fn propose_dated(&self, edits: Vec<Edit>, now_ms: i64) -> Result<(), UserChangeError> {
         let context = self.context;
-        let change = DirectoryChange { base_version: self.directory().version(), now_ms, edits };
-        let change = Change::new::<Users>(&UserCommand::Change(change)).map_err(Error::from)?;
+        let change = self.change_of(edits, now_ms)?;
         // A full disk must not keep an operator from revoking a right.
         let outcomes = self.leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
         // The table may still have users that the cluster has revoked, so it only narrows the users that stand in for it.

@@ -8,8 +8,7 @@ use raftmq_api::text::format_bytes;
 use raftmq_api::time::format_duration;
 use raftmq_api::tr;
 use raftmq_api::{Archive, Broker, Finding, Problem, ProblemKind};
-
-use crate::call::MemberReport;
+use raftmq_cluster::call::MemberReport;
 
 /// Uploads are behind if a segment of this age still waits.
 const LAG_MS_MIN: u64 = 600_000;
@@ -137,7 +136,7 @@ mod tests {
     use raftmq_api::Member;
 
     use super::*;
-    use crate::call::ArchiveSettings;
+    use raftmq_cluster::call::ArchiveSettings;
 
     /// Returns the findings about the leader 1 and the follower 2, after `change` was applied to both.
     fn texts(change: impl Fn(&mut MemberReport)) -> Vec<String> {

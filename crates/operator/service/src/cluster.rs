@@ -10,9 +10,12 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::join;
 use raftmq_api::*;
+use raftmq_cluster::call::{Call, Found, ResentPart};
+use raftmq_cluster::fan_out::FanOut;
+use raftmq_cluster::layout::Intention;
+use raftmq_cluster::{Cluster, Home, act_everywhere, forget_separate_group};
 use raftmq_front::{AdminHandler, Refusal};
 use raftmq_message::child::is_light_queue;
-use raftmq_message::kv::{KvChange, KvConfig};
 use raftmq_message::properties::names;
 use raftmq_message::topic::WAITING_TOPICS;
 use serde::Serialize;
@@ -20,20 +23,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::archive::check_take_over;
-use crate::brokers::Brokers;
-use crate::call::{Call, Found, ResentPart};
 use crate::cursor::{Cursor, Direction, compare_brokers};
-use crate::fan_out::FanOut;
 use crate::history::SAMPLE_INTERVAL;
-use crate::layout::Intention;
 use crate::member::{Members, direction_of, traced_event};
 use crate::merge::{Listed, Merge, Pending, combined, merge_pages, message_key};
-use crate::missed_users::{MissedUsers, Testimony, UserLag};
 use crate::node::NodeParts;
 use crate::overview::Reports;
 use crate::permissions::Caller;
-use crate::rate_limits::share_rate_limits;
-use crate::scaling::{Follower, Home, control, hear_witnesses, journal, lift_barriers};
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
@@ -42,30 +38,31 @@ use users::UserComparison;
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
 pub struct Admin {
-    brokers: Brokers,
+    pub cluster: Cluster,
+    members: Arc<Members>,
     reports: Reports,
     sender: Sender,
     known: KnownBrokers,
     user_comparison: UserComparison,
-    follower: Follower,
     pub(crate) turns: Turns,
 }
 
 impl Admin {
     pub fn new(node: NodeParts) -> Arc<Self> {
+        let members = Arc::new(Members::new(node));
         Arc::new(Self {
-            brokers: Brokers::new(Members::new(node)),
+            cluster: Cluster::new(members.node.node.clone(), members.clone()),
+            members,
             reports: Reports::new(),
             sender: Sender::default(),
             known: KnownBrokers::default(),
             user_comparison: UserComparison::new(),
-            follower: Follower::default(),
             turns: Turns::default(),
         })
     }
 
     pub(crate) fn node(&self) -> &NodeParts {
-        &self.brokers.members.node
+        &self.members.node
     }
 
     /// Records lag, throughput and the cluster's brokers until the future is dropped.
@@ -73,63 +70,20 @@ impl Admin {
         tokio::join!(biased; self.sample_members(), Box::pin(self.remember_brokers()));
     }
 
-    /// Follows the layout of the cluster until the future is dropped, and changes it while this node leads its home.
-    pub async fn follow_layout(self: Arc<Self>) {
-        let brokers = &self.brokers;
-        let journal = journal::repeat_missed_changes(brokers);
-        let limits = Box::pin(share_rate_limits(brokers));
-        tokio::join!(biased; self.follower.run(brokers), control(brokers), journal, lift_barriers(brokers), limits);
-    }
-
-    /// Finds out whether one of this node's broker groups has missed a change of users.
-    pub async fn user_lag(&self, broker: &str) -> UserLag {
-        Box::pin(journal::user_lag(&self.brokers, broker)).await
-    }
-
-    /// Finds out which changes of users this node's member of a broker group has missed before its start.
-    pub async fn hear_witnesses(&self, broker: &str) -> Testimony {
-        Box::pin(hear_witnesses(&self.brokers, broker)).await
-    }
-
-    /// Returns the changes of users that any of the answering broker groups has missed.
-    pub async fn users_missed_by_any_group(&self, remembered: Vec<MissedUsers>) -> MissedUsers {
-        Box::pin(journal::missed_by_any_group(&self.brokers, remembered)).await
-    }
-
-    /// Returns the reason if this node has not joined the cluster yet, or has left it.
-    pub fn obstacle(&self) -> Option<String> {
-        self.follower.obstacle(&self.brokers)
-    }
-
-    /// Returns the KV configuration for the name server of a node that has no member of its first broker group.
-    pub fn followed_kv(&self) -> Arc<KvConfig> {
-        self.follower.kv()
-    }
-
-    /// Changes the configuration that [`Self::followed_kv`] returns.
-    ///
-    /// # Errors
-    /// The change exceeds a limit, or no leader answers.
-    pub async fn change_followed_kv(&self, change: KvChange) -> Result<(), Problem> {
-        self.follower.change_kv(&self.brokers, change).await
-    }
-
-    /// Returns a finding for each broker group that name servers have listed before, unless it was retired.
+    /// Returns a finding for each broker group that name servers have listed before, unless it was taken out of service.
     fn vanished_brokers(&self, listed: &[&str]) -> Vec<Finding> {
-        let layout = self.node().layout();
-        let retired = layout.iter().flat_map(|layout| &layout.groups).filter(|(_, group)| group.is_retired);
-        retired.for_each(|(name, _)| self.known.forget(name));
+        self.cluster.ended_brokers().iter().for_each(|name| self.known.forget(name));
         self.known.vanished(listed, self.node().world.clock.now_ms())
     }
 
     async fn change_layout(&self, intention: Intention, request: &Request) -> Result<Value, Problem> {
-        Ok(json!(Home::find(&self.brokers).await.begin(&intention, request).await?))
+        Ok(json!(Home::find(&self.cluster.brokers).await.begin(&intention, request).await?))
     }
 
     async fn remember_brokers(&self) {
         loop {
             tokio::time::sleep(LOOKUP_INTERVAL).await;
-            let directory = self.brokers.directory(false).await;
+            let directory = self.cluster.brokers.directory(false).await;
             self.vanished_brokers(&directory.select(None).unwrap_or_default());
         }
     }
@@ -137,9 +91,9 @@ impl Admin {
     async fn sample_members(&self) {
         loop {
             tokio::time::sleep(self.node().world.clock.until_next_tick(SAMPLE_INTERVAL)).await;
-            self.brokers.members.forget_departed();
+            self.members.forget_departed();
             for member in self.node().members() {
-                if let Some(member) = self.brokers.members.running(member.broker_name()) {
+                if let Some(member) = self.members.running(member.broker_name()) {
                     member.sample().await;
                 }
             }
@@ -150,12 +104,13 @@ impl Admin {
     pub fn handler(self: &Arc<Self>) -> AdminHandler {
         let admin = Arc::downgrade(self);
         Box::new(move |broker, command| {
-            let member = Weak::upgrade(&admin)?.brokers.members.running(broker)?;
+            let admin = Weak::upgrade(&admin)?;
+            let member = admin.cluster.brokers.running(broker)?;
             Some(Box::pin(async move {
                 let call = Call::from_command(&command).ok_or(Refusal::invalid_parameter(
                     "this release of RaftMQ does not support the requested operation",
                 ))?;
-                let answer = Call::language_of(&command).scope(member.execute(call)).await;
+                let answer = Call::language_of(&command).scope(admin.cluster.answer(&member, call)).await;
                 Ok(json!(answer).to_string().into_bytes())
             }))
         })
@@ -164,13 +119,8 @@ impl Admin {
     /// Returns the physical offset up to which the leader of one of this node's broker groups has committed its log, or
     /// `None` if no leader answers.
     pub async fn committed_end_of_leader(&self, broker: &str) -> Option<u64> {
-        let member = self.brokers.members.running(broker)?;
+        let member = self.members.running(broker)?;
         Box::pin(member.execute(Call::CommittedEnd)).await.result.ok()?.as_u64()
-    }
-
-    /// Returns the other broker groups of the cluster, including those of the layout that are down.
-    pub async fn other_brokers(&self, own: &str) -> Vec<String> {
-        self.brokers.directory(true).await.addresses.into_keys().filter(|name| name != own).collect()
     }
 
     /// Has this node's member of a broker execute its part of an operation. The caller checks permissions.
@@ -178,13 +128,13 @@ impl Admin {
     /// # Errors
     /// The operation fails, as an action does unless the member leads.
     pub async fn execute_here(&self, broker: &str, request: Request) -> Result<Value, Problem> {
-        let member = self.brokers.members.running(broker);
+        let member = self.cluster.brokers.running(broker);
         let member = member.ok_or_else(|| ProblemKind::Unavailable.with("the member has stopped"))?;
-        member.execute(Call::of(request)).await.result
+        self.cluster.answer(&member, Call::of(request)).await.result
     }
 
     pub(crate) async fn execute(&self, mut request: Request, caller: &Caller) -> Result<Value, Problem> {
-        let fan_out = FanOut::new(&self.brokers, request.effect().is_some()).await;
+        let fan_out = FanOut::new(&self.cluster.brokers, request.effect().is_some()).await;
         let broker = request.parameters().get("broker").and_then(Value::as_str).map(str::to_owned);
         let vanished = self.vanished_brokers(&fan_out.directory.select(None)?);
         if broker.is_none() && !matches!(request, Request::GetOverview(_)) {
@@ -200,14 +150,17 @@ impl Admin {
         let operation = Execution { fan_out: &fan_out, broker: broker.as_deref(), request: &request };
         let mut result = match &request {
             Request::GetOverview(_) => {
-                let users = Box::pin(self.user_comparison.findings(&fan_out, caller));
-                let (overview, of_users) = join(Box::pin(self.reports.overview(&fan_out)), users).await;
+                let users = Box::pin(self.user_comparison.findings(&fan_out, self.node(), caller));
+                let (overview, of_users) =
+                    join(Box::pin(self.reports.overview(&fan_out, self.node())), users).await;
                 let differences = Box::pin(differences::findings(&fan_out, &overview.brokers)).await;
                 let mut findings = [vanished, of_users, overview.findings, differences].concat();
                 findings.sort_by_key(|finding| finding.severity);
                 json!(Overview { findings, ..overview })
             }
-            Request::GetLayout(_) => json!(Box::pin(Home::find(&self.brokers).await.show(&fan_out)).await?),
+            Request::GetLayout(_) => {
+                json!(Box::pin(Home::find(&self.cluster.brokers).await.show(&fan_out)).await?)
+            }
             Request::AddBroker(AddBroker { broker, replicas, port, .. }) => {
                 let replicas = replicas.unwrap_or(DEFAULT_REPLICAS);
                 self.change_layout(
@@ -216,9 +169,10 @@ impl Admin {
                 )
                 .await?
             }
-            Request::RetireBroker(old) => {
-                self.change_layout(Intention::RetireBroker(old.broker.clone()), &request).await?
-            }
+            Request::RetireBroker(old) => match Box::pin(forget_separate_group(&fan_out, old)).await? {
+                Some(plan) => json!(plan),
+                None => self.change_layout(Intention::RetireBroker(old.broker.clone()), &request).await?,
+            },
             Request::ResizeTopic(ResizeTopic { topic, .. }) => {
                 self.change_layout(Intention::Topics(tr_all!("answer-resize-topic", topic)), &request).await?
             }
@@ -236,7 +190,9 @@ impl Admin {
                 )
                 .await?
             }
-            Request::CancelLayoutChange(_) => json!(Home::find(&self.brokers).await.cancel(&request).await?),
+            Request::CancelLayoutChange(_) => {
+                json!(Home::find(&self.cluster.brokers).await.cancel(&request).await?)
+            }
             Request::ListBrokers(_) => json!(Page::whole(self.reports.brokers(&fan_out, None).await?)),
             Request::GetBroker(get) => json!(self.reports.brokers(&fan_out, Some(&get.broker)).await?.pop()),
             Request::ListArchives(_) => {
@@ -307,7 +263,7 @@ impl Admin {
             }
             Request::SendMessage(send) => json!(Box::pin(self.sender.send(&fan_out, send)).await?),
             Request::ResendMessage(resend) => {
-                json!(Box::pin(self.sender.resend(&fan_out, resend, caller)).await?)
+                json!(Box::pin(self.sender.resend(&fan_out, resend, self.node(), caller)).await?)
             }
             Request::ResendDeadLetters(resend) => json!(operation.resend(resend, caller).await?),
             Request::TakeOverArchive(_) => {
@@ -330,10 +286,7 @@ impl Admin {
             Request::CopyUsers(copy) => {
                 fan_out.directory.select(Some(&copy.from))?;
                 Box::pin(users::check_copy(&fan_out, copy)).await?;
-                json!(Box::pin(operation.change_users()).await?)
-            }
-            Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_) => {
-                json!(Box::pin(operation.change_users()).await?)
+                json!(operation.change().await?)
             }
             _ => json!(operation.change().await?),
         };
@@ -401,7 +354,7 @@ impl Execution<'_> {
     async fn change(&self) -> Result<Done, Problem> {
         let done = match self.broker {
             Some(_) => self.fan_out.execute::<Value>(self.broker, Call::of(self.request.clone())).await?,
-            None => Box::pin(journal::act_everywhere(self.fan_out, self.request)).await?,
+            None => Box::pin(act_everywhere(self.fan_out, self.request)).await?,
         };
         // A broker's part may be a list of sentences about further consequences.
         let notes = done.iter().filter_map(|(_, part)| part.as_array()).flatten().filter_map(Value::as_str);
@@ -427,14 +380,6 @@ impl Execution<'_> {
         };
         let mut done = Execution { request: &spread.into(), ..*self }.change().await?;
         done.message += &format!(" {}", spread_warning());
-        Ok(done)
-    }
-
-    async fn change_users(&self) -> Result<Done, Problem> {
-        let mut done = self.change().await?;
-        if self.broker.is_none() {
-            users::repeat_on_new_groups(self.fan_out, &Call::of(self.request.clone()), &mut done).await?;
-        }
         Ok(done)
     }
 
@@ -571,7 +516,7 @@ impl Execution<'_> {
                 .map(|mut parts| parts.remove(0).1)
             {
                 Ok(ResentPart { report, bytes }) => {
-                    caller.charge(self.fan_out.brokers.members.node.access.as_deref(), bytes);
+                    caller.charge(self.fan_out.brokers.node.access.as_deref(), bytes);
                     total.add(report);
                 }
                 Err(problem) if resend.all && problem.kind == ProblemKind::NotFound => missing.push(problem),

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
 use raftmq_api::{GetGroup, Group, LagSample, Problem};
+use raftmq_cluster::call::Call;
+use raftmq_cluster::fan_out::FanOut;
 use tokio::time::timeout;
 
-use crate::call::Call;
-use crate::fan_out::{FanOut, other_members};
 use crate::merge::{Merge, combined};
 
 /// An answer waits this long for the serving member, and otherwise calls its figures unknown.
@@ -29,7 +29,7 @@ pub(crate) async fn group(fan_out: &FanOut<'_>, get: &GetGroup, now_ms: i64) -> 
 
 async fn add_pulls(fan_out: &FanOut<'_>, call: &Call, broker: &str, part: &mut Group) {
     let mut queries = Vec::new();
-    for member in other_members(fan_out, broker) {
+    for member in fan_out.brokers.other_members(&fan_out.directory, broker) {
         let answer = fan_out.brokers.query_member(&member, call);
         queries.push(Box::pin(async move {
             let result = answer.await.and_then(|answer| answer.result).ok();

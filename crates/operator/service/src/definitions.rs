@@ -1,5 +1,5 @@
 //! Finds the settings, consumer groups and topics that differ between broker groups. Such a difference is an *override*,
-//! which an operator has made for one broker group, or which dates from before the journal.
+//! which an operator has made for one broker group, or which dates from an earlier release.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub(crate) struct Definitions {
     pub(crate) settings: BTreeMap<String, String>,
     /// The keys that were changed while the broker group ran.
     pub(crate) changed_settings: BTreeSet<String>,
-    /// The values that were set for the whole cluster, by key. Only the home has any.
+    /// The values that were set for the whole cluster, by key.
     #[serde(default)]
     pub(crate) cluster_settings: BTreeMap<String, String>,
     /// The consumer groups that do not have the default settings.

@@ -11,12 +11,13 @@ use raftmq_api::time::format_duration;
 use raftmq_api::*;
 use raftmq_broker::observe::tasks::Stall;
 use raftmq_broker::retain::retention::{PAUSED_HOLD, is_routine_hold};
+use raftmq_cluster::IgnoredSetting;
+use raftmq_cluster::call::MemberReport;
 use raftmq_message::topic::{RETRY_PREFIX, retry_topic};
 
 use crate::archive;
-use crate::call::MemberReport;
 use crate::disks;
-use crate::node::{IgnoredSetting, NodeParts};
+use crate::node::NodeParts;
 
 /// The overview names this many consumer groups.
 pub(crate) const OVERVIEW_GROUPS_MAX: usize = 10;

@@ -1,71 +1,29 @@
 //! The parts of this process that operations use.
 
-use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 
-use raftmq_access::AccessControl;
-use raftmq_api::Setting;
+use raftmq_cluster::Node;
+use raftmq_cluster::level9::MissedUsers;
 use raftmq_front::BrokerServer;
-use raftmq_world::World;
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-
-use crate::layout::{Layout, NodeRecord};
-use crate::missed_users::MissedUsers;
 
 pub struct NodeParts {
-    /// Its network signs requests as a node.
-    pub world: World,
-    pub cluster: String,
-    pub node_id: u64,
+    pub node: Arc<Node>,
     /// Returns the members that the node has now.
     pub members: Box<dyn Fn() -> Vec<Arc<dyn NodeMember>> + Send + Sync>,
-    pub name_servers: Box<dyn Fn() -> Vec<String> + Send + Sync>,
-    /// This node's entry for the layout of the cluster.
-    pub record: NodeRecord,
-    /// True if the node gets all its broker groups from the layout.
-    pub joins_cluster: bool,
-    /// The newest layout that this node knows. The node starts and stops its members accordingly.
-    pub layout: watch::Sender<Option<Arc<Layout>>>,
-    pub settings: Box<dyn SettingCatalog>,
-    /// `None` unless access control is enforced.
-    pub access: Option<Arc<AccessControl>>,
-    /// Describes what the node leaves open to strangers.
-    pub exposure: Option<String>,
-    /// Returns what is wrong with the node's certificate now, as predicates of sentences.
-    pub certificate_faults: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+}
+
+impl Deref for NodeParts {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
 }
 
 impl NodeParts {
-    pub(crate) fn name_servers(&self) -> Vec<String> {
-        (self.name_servers)()
-    }
-
     pub(crate) fn members(&self) -> Vec<Arc<dyn NodeMember>> {
         (self.members)()
-    }
-
-    pub(crate) fn layout(&self) -> Option<Arc<Layout>> {
-        self.layout.borrow().clone()
-    }
-
-    /// Replaces this node's copy of the layout, unless that is newer.
-    pub(crate) fn publish_layout(&self, layout: Layout) {
-        self.layout.send_if_modified(|known| {
-            let is_newer = known.as_ref().is_none_or(|known| known.revision < layout.revision);
-            if is_newer {
-                *known = Some(Arc::new(layout));
-            }
-            is_newer
-        });
-    }
-}
-
-/// Returns the address of a node's port. A wildcard is replaced by the host at which members reach the node.
-pub fn reachable_address(listen: &str, raft: &str) -> String {
-    match (listen.parse::<SocketAddr>(), raft.rsplit_once(':')) {
-        (Ok(listen), Some((host, _))) if listen.ip().is_unspecified() => format!("{host}:{}", listen.port()),
-        _ => listen.to_owned(),
     }
 }
 
@@ -82,33 +40,4 @@ pub trait NodeMember: Send + Sync {
 
     /// Returns the changes of users that the member is known to lack; `None` if it has found no witness since its start.
     fn witnessed_changes(&self) -> Option<MissedUsers>;
-}
-
-/// A value from a node's settings file, flags or environment that its broker group does not use.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub struct IgnoredSetting {
-    pub key: String,
-    pub given: String,
-    /// The broker group's value.
-    pub actual: String,
-    /// The command that applies the given value.
-    pub command: String,
-}
-
-/// Knows the keys, defaults and meanings of settings.
-pub trait SettingCatalog: Send + Sync {
-    /// Returns the settings that this node has read at its start.
-    fn of_node(&self) -> Vec<Setting>;
-
-    /// Describes a broker's setting, given in RocketMQ's notation. `is_stored` is true if the value is in the broker's log.
-    fn of_broker(&self, name: &str, value: &str, is_stored: bool) -> Option<Setting>;
-
-    /// Compares a broker's setting, given in RocketMQ's notation, with the value that this node has read at its start.
-    fn ignored(&self, name: &str, value: &str) -> Option<IgnoredSetting>;
-
-    /// Converts a key and a value to RocketMQ's notation.
-    ///
-    /// # Errors
-    /// The key or the value is invalid, or the setting cannot change while a broker runs.
-    fn to_rocketmq(&self, key: &str, value: &str) -> Result<(&'static str, String), String>;
 }

@@ -8,15 +8,16 @@ use std::time::Duration;
 use futures_util::future::{join, join_all, join3};
 use raftmq_api::language::Language;
 use raftmq_api::*;
+use raftmq_cluster::brokers::RemoteMember;
+use raftmq_cluster::call::{Call, MemberReport};
+use raftmq_cluster::fan_out::FanOut;
+use raftmq_cluster::polling::{Polled, Poller};
+use raftmq_cluster::reachable_address;
 use raftmq_message::topic::TRANS_CHECK_MAX_TIME_TOPIC;
 use tokio::time::timeout;
 
-use crate::brokers::RemoteMember;
-use crate::call::{Call, MemberReport};
-use crate::fan_out::{FanOut, other_members};
 use crate::merge::{Merge, combined};
-use crate::node::reachable_address;
-use crate::polling::{Polled, Poller};
+use crate::node::NodeParts;
 use crate::routes::{missing_routes, routed_brokers};
 use crate::{archive, consumption, findings};
 
@@ -51,9 +52,13 @@ impl Reports {
                 member.address,
             )
         };
-        let own = fan_out.brokers.members.running(name).map(|member| Arc::new(member.report()));
+        let own =
+            join_all(fan_out.brokers.running(name).map(|member| member.execute(Call::Report))).await.pop();
+        let own = own.and_then(|answer| serde_json::from_value(answer.result.ok()?).ok()).map(Arc::new);
         let mut all = BrokerReports { name: name.to_owned(), reports: Vec::from_iter(own), late: Vec::new() };
-        for (polled, address) in join_all(other_members(fan_out, name).into_iter().map(ask)).await {
+        for (polled, address) in
+            join_all(fan_out.brokers.other_members(&fan_out.directory, name).into_iter().map(ask)).await
+        {
             match polled {
                 // Members may share an address, and another broker may have taken one over.
                 Polled::Answered(report)
@@ -109,8 +114,7 @@ impl Reports {
         Ok(archives)
     }
 
-    pub(crate) async fn overview(&self, fan_out: &FanOut<'_>) -> Overview {
-        let node = &fan_out.brokers.members.node;
+    pub(crate) async fn overview(&self, fan_out: &FanOut<'_>, node: &NodeParts) -> Overview {
         let names = fan_out.directory.select(None).unwrap_or_default();
         let now_ms = node.world.clock.now_ms();
         let applications = join(of_consumer_groups(fan_out, now_ms), of_transactions(fan_out, now_ms));
@@ -153,13 +157,12 @@ impl Reports {
     ) -> Result<Page<AuditEntry>, Problem> {
         let size = page_size(list.limit)?;
         let call = Call::of(list.clone());
-        let node = &fan_out.brokers.members.node;
+        let node = &fan_out.brokers.node;
         if node.access.is_none() {
             return Err(ProblemKind::Refused
                 .with("there is no audit log, because access control is off: see docs/operate/security.md"));
         }
-        let own =
-            node.members().iter().find_map(|member| fan_out.brokers.members.running(member.broker_name()));
+        let own = fan_out.brokers.all_running().into_iter().next();
         let own = join_all(own.map(|member| member.execute(call.clone())));
         let ask = async |member: RemoteMember| {
             let answer = timeout(PATIENCE, fan_out.brokers.query_member(&member, &call))
@@ -172,8 +175,12 @@ impl Reports {
             }
             answer
         };
-        let addresses: BTreeSet<_> =
-            fan_out.directory.addresses.keys().flat_map(|name| other_members(fan_out, name)).collect();
+        let addresses: BTreeSet<_> = fan_out
+            .directory
+            .addresses
+            .keys()
+            .flat_map(|name| fan_out.brokers.other_members(&fan_out.directory, name))
+            .collect();
         let (own, others) = join(own, join_all(addresses.into_iter().map(ask))).await;
         let answers = own.into_iter().chain(others.into_iter().flatten());
         let logs =

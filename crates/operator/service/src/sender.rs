@@ -12,11 +12,11 @@ use raftmq_broker::state::{MESSAGE_TYPE, MessageType};
 use raftmq_client::{
     Client, ClientConfig, ClientError, Message, MessageQueue, Producer, SendError, SendOutcome,
 };
+use raftmq_cluster::call::Call;
+use raftmq_cluster::fan_out::FanOut;
 use raftmq_message::properties::names;
 use raftmq_remoting::codes::response;
 
-use crate::call::Call;
-use crate::fan_out::FanOut;
 use crate::node::NodeParts;
 use crate::outgoing_message::{copy_of, message_of};
 use crate::permissions::Caller;
@@ -32,7 +32,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Sender(Mutex<Option<(Vec<String>, Client)>>);
 
 impl Sender {
-    fn client(&self, node: &NodeParts) -> Client {
+    fn client(&self, node: &raftmq_cluster::Node) -> Client {
         let name_servers = node.name_servers();
         let config = ClientConfig { world: node.world.clone(), ..ClientConfig::new(&name_servers.join(";")) };
         let mut last = self.0.lock();
@@ -49,6 +49,7 @@ impl Sender {
         &self,
         fan_out: &FanOut<'_>,
         resend: &ResendMessage,
+        node: &NodeParts,
         caller: &Caller,
     ) -> Result<Sent, Problem> {
         let ResendMessage { topic, broker, queue, offset } = resend.clone();
@@ -69,7 +70,6 @@ impl Sender {
             properties: light_queues.into_iter().collect(),
             ..SendMessage::default()
         };
-        let node = &fan_out.brokers.members.node;
         caller.check(node, &send.clone().into()).map_err(|denial| ProblemKind::Forbidden.with(denial))?;
         caller.charge(node.access.as_deref(), copy.body.len());
         if stored.is_given_up()
@@ -121,7 +121,7 @@ impl Sender {
                  message.type=PRIORITY";
             return Err(ProblemKind::Refused.with(detail));
         }
-        let producer = Producer::new(self.client(&fan_out.brokers.members.node), PRODUCER_GROUP);
+        let producer = Producer::new(self.client(&fan_out.brokers.node), PRODUCER_GROUP);
         let producer = producer
             .map_err(|error| ProblemKind::Failed.with(error))?
             .with_timeouts(TRY_TIMEOUT, SEND_TIMEOUT)

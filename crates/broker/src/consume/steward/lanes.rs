@@ -18,7 +18,7 @@ use crate::consume::deploy::{Presence, Rival};
 use crate::consume::readers::Protocol;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
-use crate::metadata::GroupChange;
+use crate::metadata::{Disuse, GroupChange};
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
@@ -43,6 +43,8 @@ pub(super) struct LaneKeeper {
     used_at: BTreeMap<(String, bool), Instant>,
     /// The lanes from earlier terms.
     inherited: Inherited,
+    /// The lanes that this round has found without consumers.
+    pub(super) unused: BTreeMap<String, Disuse>,
 }
 
 impl LaneKeeper {
@@ -55,6 +57,7 @@ impl LaneKeeper {
             spent: VecDeque::new(),
             used_at: BTreeMap::new(),
             inherited,
+            unused: BTreeMap::new(),
         }
     }
 
@@ -108,12 +111,17 @@ impl LaneKeeper {
             let has_more = Box::pin(hand_back(parts, leadership, name, lane.base)).await?;
             return Ok(Box::pin(take_dead_letters(parts, leadership, name, lane.base)).await? || has_more);
         }
-        // The consumers do not connect to a broker group that has none of their topics.
-        if topics.is_empty() || !parts.clients.consumer_ids(name).is_empty() {
+        if !parts.clients.consumer_ids(name).is_empty() {
             *used_at = Instant::now();
+        } else if topics.is_empty() {
+            *used_at = Instant::now();
+            self.unused.insert(name.clone(), Disuse::NoTopics);
         } else if self.inherited.knows_consumers_of(name) && is_idle(lane, *used_at) {
-            tracing::info!(lane = name, base = lane.base, "a lane ends, because it has had no consumers");
-            parts.groups.change_group(&GroupChange::lane_end(name)).await?;
+            self.unused.insert(name.clone(), Disuse::Idle);
+            if !parts.groups.unused_lanes.has_other_groups() {
+                tracing::info!(lane = name, base = lane.base, "a lane ends, because it has had no consumers");
+                parts.groups.change_group(&GroupChange::lane_end(name)).await?;
+            }
         }
         Ok(false)
     }

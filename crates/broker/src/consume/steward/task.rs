@@ -55,6 +55,7 @@ impl<C: Connection> LeaderTask for Steward<'_, C> {
                 for lane in keeper.lanes(parts.replica) {
                     finish(&lane.name, Box::pin(keeper.advance(parts, &mut leadership, &lane)).await);
                 }
+                parts.groups.unused_lanes.replace(std::mem::take(&mut keeper.unused));
                 for family in parts.replica.state().lanes.all() {
                     finish(
                         &family.base,

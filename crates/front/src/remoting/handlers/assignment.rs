@@ -127,6 +127,7 @@ pub(crate) async fn set_request_mode(context: &GroupContext, command: &Command) 
     };
     let change = RequestModeChange { group, topic, is_pop, shared_with: request.pop_share_queue_num };
     context.set_request_mode(change).await?;
+    context.recorder().note_request_mode(change).await;
     Reply::empty()
 }
 

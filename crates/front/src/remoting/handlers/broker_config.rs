@@ -140,6 +140,7 @@ pub(crate) async fn update_broker_config(context: &GroupContext, command: &Comma
     let changes: Vec<_> = changes.iter().map(|(name, value)| (&**name, &**value)).collect();
     if !changes.is_empty() {
         context.broker.change_settings(&changes).await?;
+        context.recorder().note_settings(&changes).await;
     }
     Reply::empty()
 }

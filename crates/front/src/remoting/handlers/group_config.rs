@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftmq_broker::metadata::{AttributeChanges, GroupChange, GroupDeletion};
-use raftmq_broker::state::{GroupSubscription, RetryPolicy, SubscriptionGroup};
+use raftmq_broker::state::{GroupSubscription, RetryPolicy, SubjectKind, SubscriptionGroup};
 use raftmq_remoting::body::{
     CustomizedRetryPolicy, DataVersion, ExponentialRetryPolicy, GroupDeletionList, GroupRetryPolicy,
     SimpleSubscriptionData, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupWrapper,
@@ -34,8 +34,11 @@ pub(crate) async fn put_group_list(context: &GroupContext, command: &Command) ->
 async fn put_groups(context: &GroupContext, configs: &[SubscriptionGroupConfig]) -> HandlerResult {
     let mut refusals = Vec::new();
     for config in configs {
-        let outcome = context.broker.consumer_groups().change_group(&change_from(config)).await;
-        refusals.extend(outcome.err().map(Refusal::from));
+        let change = change_from(config);
+        match context.broker.consumer_groups().change_group(&change).await {
+            Ok(()) => context.recorder().note_group(&change).await,
+            Err(error) => refusals.push(Refusal::from(error)),
+        }
     }
     reply_to_list(configs.len(), refusals)
 }
@@ -153,12 +156,19 @@ pub(crate) fn get_group(context: &GroupContext, command: &Command) -> HandlerRes
     }
 }
 
+async fn delete(context: &GroupContext, deletion: GroupDeletion<'_>) -> Result<(), Refusal> {
+    let subject = SubjectKind::Group.named(deletion.name);
+    context.delete_group(deletion).await?;
+    context.recorder().note_deletion(subject).await;
+    Ok(())
+}
+
 /// Handles request 207: deletes a consumer group. Also deletes its offsets if the request says so, even those of a group
 /// that was deleted before.
 pub(crate) async fn delete_group(context: &GroupContext, command: &Command) -> HandlerResult {
     let header = DeleteGroupHeader::decode(command)?;
     let with_offsets = header.clean_offset || header.remove_offset;
-    context.delete_group(GroupDeletion { name: &header.group_name, with_offsets }).await?;
+    delete(context, GroupDeletion { name: &header.group_name, with_offsets }).await?;
     Reply::empty()
 }
 
@@ -168,8 +178,8 @@ pub(crate) async fn delete_group_list(context: &GroupContext, command: &Command)
         .map_err(|error| Refusal::error(format!("invalid list of consumer groups: {error}")))?;
     let mut refusals = Vec::new();
     for name in &list.group_name_list {
-        let deleted = context.delete_group(GroupDeletion { name, with_offsets: list.clean_offset }).await;
-        refusals.extend(deleted.err().map(Refusal::from));
+        let deleted = delete(context, GroupDeletion { name, with_offsets: list.clean_offset }).await;
+        refusals.extend(deleted.err());
     }
     reply_to_list(list.group_name_list.len(), refusals)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftmq_broker::metadata::{AttributeChanges, PermissionChange, TopicChange, TopicDeletion};
-use raftmq_broker::state::FilterType;
+use raftmq_broker::state::{FilterType, SubjectKind};
 use raftmq_remoting::body::{StaticTopicMapping, TopicConfig, TopicConfigList, TopicFilterType, TopicList};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{CreateTopicHeader, TopicHeader};
@@ -62,8 +62,11 @@ async fn put_topics(context: &GroupContext, configs: Vec<TopicConfig>) -> Handle
     let change_all = async {
         let mut refusals = Vec::new();
         for config in configs {
-            let outcome = context.broker.topics().change_topic(&change_from(config)).await;
-            refusals.extend(outcome.err().map(Refusal::from));
+            let change = change_from(config);
+            match context.broker.topics().change_topic(&change).await {
+                Ok(()) => context.recorder().note_topic(&change).await,
+                Err(error) => refusals.push(Refusal::from(error)),
+            }
         }
         Ok(refusals)
     };
@@ -134,6 +137,7 @@ pub(crate) async fn delete_topic(context: &GroupContext, command: &Command) -> H
 
 async fn delete_named(context: &GroupContext, topic: &str) -> HandlerResult {
     context.delete_topic(TopicDeletion::new(topic)?).await?;
+    context.recorder().note_deletion(SubjectKind::Topic.named(topic)).await;
     Reply::empty()
 }
 

@@ -3,7 +3,7 @@
 //! mqadmin sends each change to every member, so a repeated one succeeds without an effect.
 
 use raftmq_access::{
-    Actions, AddressPattern, Edit, Editor, HIDDEN_SECRET, ResourcePattern, Rule, User, UserUpdate,
+    Actions, AddressPattern, Edit, Editor, HIDDEN_SECRET, ResourcePattern, Rule, User, UserField, UserUpdate,
 };
 use raftmq_remoting::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
 use raftmq_remoting::codes::request;
@@ -61,8 +61,13 @@ pub(crate) async fn put_user(context: &GroupContext, command: &Command) -> Handl
     };
     let name = field(command, "username");
     let is_new = command.code == request::AUTH_CREATE_USER;
+    let fields = [
+        update.secret.map(|_| UserField::Secret),
+        update.is_super.map(|_| UserField::Super),
+        update.is_enabled.map(|_| UserField::Enabled),
+    ];
     context
-        .change_users(|editor| {
+        .change_named_fields(fields.into_iter().flatten().filter(|_| !is_new).collect(), |editor| {
             Ok(vec![if is_new {
                 editor.create_user(&name, update)?
             } else {
@@ -148,7 +153,9 @@ pub(crate) async fn delete_acl(context: &GroupContext, command: &Command) -> Han
         .map_err(Refusal::invalid_parameter)?;
     let is_default = parse_word(POLICY_TYPES, &field(command, "policyType"))?.unwrap_or(false);
     context
-        .change_users(|editor| Ok(vec![editor.delete_rules(&name, resource.as_ref(), is_default)?]))
+        .change_named_fields(resource.iter().cloned().map(UserField::Rules).collect(), |editor| {
+            Ok(vec![editor.delete_rules(&name, resource.as_ref(), is_default)?])
+        })
         .await?;
     Reply::empty()
 }

@@ -41,7 +41,9 @@ fn add_sources(path: &Path, sources: &mut Vec<String>) {
 
 fn sources() -> Vec<String> {
     let mut sources = Vec::new();
-    add_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), &mut sources);
+    for folder in ["..", "../../cluster"] {
+        add_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &mut sources);
+    }
     sources
 }
 

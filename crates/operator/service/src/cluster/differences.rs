@@ -5,12 +5,11 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use raftmq_api::tr;
 use raftmq_api::{Broker, Finding, Problem, ProblemKind};
+use raftmq_cluster::call::Call;
+use raftmq_cluster::fan_out::FanOut;
 use tokio::time::timeout;
 
-use crate::call::Call;
 use crate::definitions::{self, Definitions};
-use crate::fan_out::FanOut;
-use crate::scaling::journal;
 
 /// The overview waits this long for a broker group that had a leader a moment ago.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -28,7 +27,7 @@ pub(super) async fn findings(fan_out: &FanOut<'_>, brokers: &[Broker]) -> Vec<Fi
     };
     let answers = join_all(names.iter().map(|name| ask(name)));
     let (answers, missed) =
-        join(answers, answer_or_warning(fan_out, journal::findings(fan_out, &names))).await;
+        join(answers, answer_or_warning(fan_out, raftmq_cluster::behind_findings(fan_out, &names))).await;
     let answers: Vec<_> = answers.into_iter().flatten().collect();
     [missed.unwrap_or_default(), definitions::findings(&answers)].concat()
 }

@@ -4,10 +4,10 @@
 use raftmq_api::text::quoted;
 use raftmq_api::tr;
 use raftmq_api::{ChangeGroup, CreateGroup, GetGroup, Group, Problem, ProblemKind};
+use raftmq_cluster::call::Call;
+use raftmq_cluster::fan_out::FanOut;
 
 use crate::attributes::base_of;
-use crate::call::Call;
-use crate::fan_out::FanOut;
 
 /// A broker group without the lane would treat its consumers as an ordinary consumer group, and give them all messages.
 pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> Result<(), Problem> {

@@ -1,9 +1,8 @@
 //! Spreads a topic: creates it on further broker groups, with the settings that it has on the others.
 
 use raftmq_api::{CreateTopic, GetTopic, Topic, TopicConfig};
-
-use crate::call::Call;
-use crate::fan_out::FanOut;
+use raftmq_cluster::call::Call;
+use raftmq_cluster::fan_out::FanOut;
 
 /// Returns the creation with the settings of the existing topic, or `None` if no broker group has the topic.
 pub(super) async fn with_existing_settings(

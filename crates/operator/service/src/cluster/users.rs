@@ -1,19 +1,18 @@
-//! Keeps the users of all broker groups equal, although each group stores its own.
+//! Compares the users of the broker groups.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_access::{AclKey, Directory, Edit, Role};
 use raftmq_api::tr;
-use raftmq_api::{
-    BrokerUsers, CopyUsers, Done, Finding, GetBrokerUsers, Problem, ProblemKind, Severity, UserRole,
-};
+use raftmq_api::{BrokerUsers, CopyUsers, Finding, GetBrokerUsers, Problem, ProblemKind, Severity, UserRole};
+use raftmq_cluster::call::Call;
+use raftmq_cluster::fan_out::FanOut;
+use raftmq_cluster::polling::Poller;
 use raftmq_front::{UserChangeError, UsersByGroup};
 
-use crate::call::Call;
-use crate::fan_out::FanOut;
+use crate::node::NodeParts;
 use crate::permissions::Caller;
-use crate::polling::Poller;
 
 /// The overview waits this long for the users of all broker groups, and then compares their earlier answers.
 const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);
@@ -30,8 +29,12 @@ impl UserComparison {
     }
 
     /// Compares each broker group with the first one by name.
-    pub(super) async fn findings(&self, fan_out: &FanOut<'_>, caller: &Caller) -> Vec<Finding> {
-        let node = &fan_out.brokers.members.node;
+    pub(super) async fn findings(
+        &self,
+        fan_out: &FanOut<'_>,
+        node: &NodeParts,
+        caller: &Caller,
+    ) -> Vec<Finding> {
         let access = node.access.as_ref().filter(|_| fan_out.directory.addresses.len() > 1);
         let server = node.members().iter().find_map(|member| member.server().ok());
         let Some((access, server)) = access.zip(server) else { return Vec::new() };
@@ -114,27 +117,4 @@ async fn has_super_user(fan_out: &FanOut<'_>, broker: &str) -> Option<bool> {
     let answer = fan_out.brokers.execute(&fan_out.directory, broker, &query).await.ok()?;
     let all: BrokerUsers = serde_json::from_value(answer).ok()?;
     Some(all.users.iter().any(|user| user.is_enabled && user.role == UserRole::Own))
-}
-
-/// Repeats a change of users on the broker groups that were founded while it ran, and adds them to `done`.
-///
-/// A new broker group copies the users only after the name servers list it. So a group that is still not listed after the
-/// change will copy the result, and every other group gets the change from this node.
-pub(super) async fn repeat_on_new_groups(
-    fan_out: &FanOut<'_>,
-    change: &Call,
-    done: &mut Done,
-) -> Result<(), Problem> {
-    let latest = fan_out.brokers.latest_directory().await;
-    for name in latest.addresses.keys().filter(|name| !fan_out.directory.addresses.contains_key(*name)) {
-        match fan_out.brokers.execute(&latest, name, change).await {
-            Ok(_) => done.brokers.push(name.clone()),
-            Err(problem) if problem.kind == ProblemKind::NotFound => {}
-            Err(problem) => {
-                let detail = format!("{name}: {problem}; the change is made on {}", done.brokers.join(", "));
-                return Err(ProblemKind::OutcomeUnknown.with(detail));
-            }
-        }
-    }
-    Ok(())
 }

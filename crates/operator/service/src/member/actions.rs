@@ -1,18 +1,18 @@
 //! Passes each action of an operator to the part of a member that executes it.
 
 use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_cluster::records::Reach;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::local::LocalMember;
-use super::users::{edit_user, lockout_of};
 
 pub(super) fn json_of(result: Result<impl Serialize, Problem>) -> Result<Value, Problem> {
     result.map(|output| json!(output))
 }
 
 impl LocalMember {
-    pub(super) async fn act(&self, request: Request) -> Result<Value, Problem> {
+    pub(super) async fn act(&self, request: Request, reach: Reach) -> Result<Value, Problem> {
         // Only the leader knows for sure whether something exists. Any member knows that it lacks a key.
         if !matches!(request, Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_)) {
             self.leadership()?;
@@ -43,15 +43,10 @@ impl LocalMember {
             Request::EndLease(end) => json_of(self.end_lease(end).await),
             Request::EndTransaction(end) => json_of(self.end_transaction(&end).await),
             Request::ChangeSetting(change) => json_of(self.change_setting(&change).await),
-            Request::ImportUsers(import) => json_of(self.import_users(&import.plain_acl).await),
-            Request::CopyUsers(copy) => json_of(self.copy_users(&copy.from).await),
-            Request::PutUser(user) => json_of(
-                self.change_users(lockout_of(user.force), |editor| Ok(vec![edit_user(&user, editor)?])).await,
-            ),
-            Request::DeleteUser(old) => json_of(
-                self.change_users(lockout_of(old.force), |editor| Ok(vec![editor.delete_user(&old.name)?]))
-                    .await,
-            ),
+            Request::ImportUsers(import) => json_of(self.import_users(&import.plain_acl, reach).await),
+            Request::CopyUsers(copy) => json_of(self.copy_users(&copy.from, reach).await),
+            Request::PutUser(user) => json_of(self.put_user(&user, reach).await),
+            Request::DeleteUser(old) => json_of(self.delete_user(&old, reach).await),
             other => Err(not_of_member(&other)),
         }
     }

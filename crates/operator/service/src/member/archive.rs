@@ -2,10 +2,10 @@
 
 use raftmq_api::tr;
 use raftmq_api::{Archive, ArchiveCache, Problem, ProblemKind};
+use raftmq_cluster::call::ArchiveSettings;
 use raftmq_raft::GroupId;
 
 use super::local::{LocalMember, problem_of};
-use crate::call::ArchiveSettings;
 
 impl LocalMember {
     pub(super) fn archive_report(&self) -> Option<Archive> {

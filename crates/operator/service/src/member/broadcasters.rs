@@ -8,10 +8,10 @@ use raftmq_api::Problem;
 use raftmq_api::text::{counted, quoted};
 use raftmq_api::tr;
 use raftmq_broker::state::{BroadcasterKey, Topic};
+use raftmq_cluster::call::Laggard;
 use raftmq_front::BroadcasterName;
 
 use super::local::{LocalMember, problem_of};
-use crate::call::Laggard;
 
 const NAMED_CONSUMERS_MAX: usize = 10;
 

@@ -15,6 +15,7 @@ use raftmq_broker::produce::send::{RecordBuffer, SendError};
 use raftmq_broker::queue::message_search::{KeyQuery, find_archived};
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::Topic;
+use raftmq_cluster::call::ResentPart;
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
@@ -22,7 +23,6 @@ use raftmq_message::topic::{dlq_topic, retry_topic};
 
 use super::local::{LocalMember, problem_of};
 use super::messages::{NeededBlocks, PAGE_WORK_MAX, contains, unreadable};
-use crate::call::ResentPart;
 use crate::cursor::{first_offset_after, offset_key};
 
 /// One action with `all` looks at this many dead letters of a broker, and its caller then goes on.

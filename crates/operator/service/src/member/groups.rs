@@ -306,4 +306,16 @@ impl LocalMember {
         self.existing_group(name)?;
         self.server.delete_group(GroupDeletion { name, with_offsets: true }).await.map_err(problem_by_reason)
     }
+
+    pub(super) fn used_lanes(&self) -> Result<Vec<String>, Problem> {
+        self.leadership()?;
+        let unused = self.broker().consumer_groups().unused_lanes.all();
+        let running = self
+            .state()
+            .groups
+            .all()
+            .into_iter()
+            .filter(|group| group.lane().is_some() && !group.is_ended_lane());
+        Ok(running.map(|lane| lane.name.clone()).filter(|lane| !unused.contains_key(lane)).collect())
+    }
 }

@@ -13,6 +13,7 @@ use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{HandoverCommand, Topic};
 use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
+use raftmq_cluster::call::{Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{
     DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC,
@@ -23,7 +24,6 @@ use tokio::time::sleep;
 
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use crate::call::{Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
 
 /// One piece of cargo has about this many bytes.
 const CARGO_BYTES: usize = 128 << 10;

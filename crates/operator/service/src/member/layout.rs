@@ -5,11 +5,11 @@ use std::sync::Arc;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::metadata::Definition;
 use raftmq_broker::state::{LayoutCommand, LayoutText};
+use raftmq_cluster::call::LayoutAnswer;
+use raftmq_cluster::layout::{Layout, Membership};
 use raftmq_message::kv::KvChange;
 
 use super::local::{LocalMember, problem_of};
-use crate::call::LayoutAnswer;
-use crate::layout::{Layout, Membership};
 
 impl LocalMember {
     /// Returns the layout in this member's own table.
@@ -20,10 +20,11 @@ impl LocalMember {
         if let Some(known) = self.node.layout().filter(is_same) {
             return Ok(Some(Arc::unwrap_or_clone(known)));
         }
-        let layout: Layout = serde_json::from_str(&stored.text).map_err(|error| {
+        let mut layout: Layout = serde_json::from_str(&stored.text).map_err(|error| {
             ProblemKind::Failed.with(format!("this release cannot read the layout: {error}"))
         })?;
-        Ok(Some(Layout { revision: stored.revision, ..layout }.for_home(&home_id)))
+        layout.revision = stored.revision;
+        Ok(Some(layout.for_home(&home_id)))
     }
 
     pub(super) fn layout_answer(
@@ -53,10 +54,6 @@ impl LocalMember {
         self.broker().replica().group().wait_for_first_feature_level().await;
         let text = LayoutText { revision: layout.revision, text: serde_json::json!(layout).to_string() };
         self.broker().store_layout(&LayoutCommand { expected, layout: text }).await.map_err(problem_of)
-    }
-
-    pub(crate) fn inheritance(&self) -> Vec<Definition> {
-        Definition::all_of(self.state())
     }
 
     pub(super) async fn inherit(&self, definitions: Vec<Definition>) -> Result<(), Problem> {

@@ -18,7 +18,7 @@ use raftmq_broker::{Broker, Error, LimitReached};
 use raftmq_front::{BrokerServer, Refusal, RefusalReason};
 use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
-use raftmq_raft::{DesiredRole, GroupStatus, LowLevelCause, MissingFeatureLevel};
+use raftmq_raft::{GroupStatus, LowLevelCause, MissingFeatureLevel};
 use raftmq_store::LogSlice;
 use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore};
 
@@ -41,7 +41,7 @@ pub(super) struct LastingParts {
     pub(super) journal_turn: AsyncMutex<()>,
     /// Wakes the changes that wait for an earlier change of the journal.
     pub(super) journal_followed: Notify,
-    /// The broker groups that have missed changes of the journal, as this node last saw them while it led the home.
+    /// The broker groups that have missed changes, as this node last saw them while it led the home.
     pub(super) behind: Mutex<Vec<String>>,
 }
 
@@ -110,26 +110,6 @@ impl LocalMember {
 
     pub(crate) fn status(&self) -> GroupStatus {
         self.broker().replica().group().status()
-    }
-
-    /// Returns true if the member has not joined its broker group, or was removed or replaced. A member that was down
-    /// during its removal finds nothing of it in its log, but it counts as not joined once another member has told it.
-    pub(crate) fn is_outside_group(&self, status: &GroupStatus) -> bool {
-        !self.broker().replica().group().has_joined()
-            || status.desired_roles.get(&status.node_id) == Some(&DesiredRole::Removed)
-            || status.members.iter().all(|member| member.id != status.node_id)
-    }
-
-    /// Returns the member's client address if that no longer leads to its broker group. An address that the member shares
-    /// with other members, such as that of a load balancer, still does.
-    pub(crate) fn former_address(&self) -> Option<String> {
-        let is_former =
-            self.is_outside_group(&self.status()) && !self.broker().replica().group().shares_client_address();
-        is_former.then(|| self.server.config().advertise.clone())
-    }
-
-    pub(crate) fn set_behind(&self, brokers: Vec<String>) {
-        *self.lasting.behind.lock() = brokers;
     }
 
     pub(crate) fn is_leader(&self) -> bool {

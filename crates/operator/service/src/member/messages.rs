@@ -17,6 +17,7 @@ use raftmq_broker::queue::queues::read_all;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::{Error, Replica};
 use raftmq_client::MessageExt;
+use raftmq_cluster::call::Found;
 use raftmq_message::RecordView;
 use raftmq_message::properties::{self, split_keys};
 use raftmq_message::record::{store_timestamp_ms, sys_flag};
@@ -25,7 +26,6 @@ use raftmq_store::{Boundary, LogSlice, StoreError};
 
 use super::local::{LocalMember, not_found, problem_of};
 use super::waiting::KEYED_MESSAGES_MAX;
-use crate::call::Found;
 use crate::cursor::{Cursor, Direction};
 
 pub(super) const LISTED_BODY_BYTES_MAX: usize = 1024;

@@ -15,7 +15,8 @@
 //! | `retention` | the consequences of a retention time |
 //! | `archive` | the state of the archive; its predecessors |
 //! | `layout` | the stored layout of the cluster, and the facts that its changes need |
-//! | `journal` | the changes that apply to all broker groups |
+//! | `port` | the member as `raftmq-cluster` uses it |
+//! | `level9` | the journal of a cluster whose upgrade from 0.4.0 is not finished |
 //! | `reshaping`, `handover` | changes of the queues of topics; the emptying of a broker group |
 //! | `broadcasters` | the broadcasting consumers for which these changes wait |
 //! | `report` | the member's state |
@@ -32,9 +33,9 @@ mod deploying;
 mod groups;
 mod handover;
 mod interventions;
-mod journal;
 mod layout;
 mod leases;
+mod level9;
 mod lite_topics;
 mod local;
 mod membership;
@@ -42,6 +43,7 @@ mod message_details;
 mod messages;
 mod offsets;
 mod pending;
+mod port;
 mod report;
 mod reshaping;
 mod retention;
@@ -54,12 +56,15 @@ mod transactions;
 mod users;
 mod waiting;
 
+use std::sync::Arc;
+
 use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_cluster::call::{Answer, Call};
+use raftmq_cluster::{Member, page_of};
 use raftmq_message::kv::KvChange;
 use raftmq_remoting::Command;
 use serde_json::{Value, json};
 
-use crate::call::{Answer, Call};
 use actions::{json_of, not_of_member};
 pub(crate) use local::{LocalMember, Members};
 pub(crate) use messages::direction_of;
@@ -68,7 +73,6 @@ pub(crate) use timeline::traced_event;
 impl LocalMember {
     pub(crate) async fn execute(self, call: Call) -> Answer {
         let result = match call {
-            Call::Operation(request) if request.effect().is_some() => Box::pin(self.act(*request)).await,
             Call::StoreLayout { expected, layout } => {
                 json_of(Box::pin(self.store_layout(expected, &layout)).await)
             }
@@ -96,6 +100,8 @@ impl LocalMember {
                     Box::pin(self.ask(leader, query.to_command())).await.and_then(|answer| answer.result)
                 }
                 None if matches!(query, Call::Remains) => json_of(Box::pin(self.remains()).await),
+                // Logins must not wait for slow queries either.
+                None if matches!(query, Call::Records(_)) => self.query(query),
                 None => self.on_thread(move |member| member.query(query)).await,
             },
         };
@@ -125,6 +131,8 @@ impl LocalMember {
             }
             Call::Membership => return json_of(self.membership()),
             Call::NodeRecord => return Ok(json!((self.node.node_id, &self.node.record))),
+            Call::Records(query) => return json_of(page_of(&Member(Arc::new(self.clone())), &query)),
+            Call::UsedLanes => return json_of(self.used_lanes()),
             Call::Followed => return json_of(self.followed_revision()),
             Call::UserChanges { after, needs_leader } => {
                 return json_of(self.user_changes_after(after, needs_leader));

@@ -2,10 +2,10 @@
 
 use raftmq_api::*;
 use raftmq_broker::observe::traffic::{TopicTrafficKind, TrafficKind};
+use raftmq_cluster::call::MemberReport;
 use raftmq_raft::{DesiredRole, GroupStatus, MemberStatus, Role};
 
 use super::local::LocalMember;
-use crate::call::MemberReport;
 use crate::history::{SAMPLE_INTERVAL, sample_time};
 
 /// The lags are left out of one sample for each this many groups and offsets, which limits their share of a processor.

@@ -9,11 +9,11 @@ use raftmq_api::Problem;
 use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange, perm};
 use raftmq_broker::queue::QueueKind;
 use raftmq_broker::state::{Barrier, BroadcasterKey, Era, Reshaping, Stage, Topic};
+use raftmq_cluster::call::{AddedQueues, EraQuery, Laggard, TopicShape};
 use tokio::time::sleep;
 
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use crate::call::{AddedQueues, EraQuery, Laggard, TopicShape};
 
 /// One call names or changes this many topics at most, so that it is answered within its time limit.
 const TOPICS_PER_CALL_MAX: usize = 50;
@@ -72,6 +72,7 @@ impl LocalMember {
     pub(super) async fn add_queues(&self, added: AddedQueues) -> Result<(), Problem> {
         let AddedQueues { shape: TopicShape { topic, readers, broadcasters, definitions }, queues } = added;
         let name = topic.name.clone();
+        self.server.recorder().note_reshaping(&name).await;
         // This comes first, as the leader would otherwise take a running consumer for one that has just chosen its place.
         let keys = broadcasters.iter().map(|(group, client_id)| BroadcasterKey {
             group,
@@ -90,6 +91,8 @@ impl LocalMember {
     }
 
     pub(super) async fn prepare_barriers(&self, reshapings: Vec<Reshaping>) -> Result<(), Problem> {
+        let recorder = self.server.recorder();
+        join_all(reshapings.iter().map(|reshaping| recorder.note_reshaping(&reshaping.topic))).await;
         let prepared =
             join_all(reshapings.into_iter().map(|reshaping| self.broker().prepare_barrier(reshaping))).await;
         prepared.into_iter().collect::<Result<(), _>>().map_err(problem_of)

@@ -1,13 +1,13 @@
 //! The replicated settings of a broker.
 
 use raftmq_api::*;
-use raftmq_broker::state::SubscriptionGroup;
+use raftmq_broker::state::{Scope, SubjectKind, SubscriptionGroup};
+use raftmq_cluster::IgnoredSetting;
+use raftmq_cluster::level9::{Content, RecordedChange, SETTING_SUBJECT};
 use serde_json::json;
 
 use super::local::{LocalMember, problem_of};
 use crate::definitions::Definitions;
-use crate::journal_entry::{Content, RecordedChange, SETTING_SUBJECT};
-use crate::node::IgnoredSetting;
 
 impl LocalMember {
     /// Returns each setting of the broker group, with true if an operator has changed it at run time.
@@ -34,8 +34,21 @@ impl LocalMember {
         settings.values().filter_map(|(name, value)| self.node.settings.ignored(name, &value)).collect()
     }
 
-    /// Returns the values that the journal has for the whole cluster.
+    /// Returns the values that were set for the whole cluster. A later one replaces an earlier one with its key.
     fn cluster_settings(&self) -> impl Iterator<Item = Setting> {
+        let records: std::collections::BTreeSet<_> =
+            self.server.recorder().read(|set| set.of_kind(SubjectKind::Setting).cloned().collect());
+        let recorded = records
+            .into_iter()
+            .filter(|record| matches!(record.scope, Scope::Among(_)) && record.scope.includes(self.name()))
+            .filter_map(|record| {
+                let value: String = serde_json::from_slice(&record.value).ok()?;
+                self.node.settings.of_broker(&record.subject.name, &value, true)
+            });
+        self.settings_in_journal().chain(recorded)
+    }
+
+    fn settings_in_journal(&self) -> impl Iterator<Item = Setting> {
         self.journal().with_prefix(SETTING_SUBJECT).into_iter().filter_map(|entry| {
             let Content::Operation(request) = RecordedChange::of(&entry).ok()?.content else { return None };
             let Request::ChangeSetting(change) = *request else { return None };

@@ -227,4 +227,19 @@ impl LocalMember {
         let deletion = TopicDeletion::new(name).map_err(problem_of)?;
         self.server.delete_topic(deletion).await.map_err(problem_by_reason)
     }
+
+    /// Returns true if a consumer group has consumers, or a topic has messages from after this time. A message whose time cannot be
+    /// read counts as new. May block on the disk.
+    pub(super) fn is_used_since(&self, state::Subject { kind, name }: &state::Subject, time_ms: i64) -> bool {
+        if *kind == state::SubjectKind::Group {
+            return !self.broker().clients().consumer_clients(name).is_empty();
+        }
+        let lookup = self.broker().queues();
+        let queues = self.existing_topic_or_light_queue(name).map_or(0, |topic| topic.queues());
+        (0..queues).any(|queue| {
+            let (min, max) = lookup.offset_bounds(name, queue);
+            min < max
+                && lookup.store_time_at(name, queue, max - 1).is_none_or(|stored_ms| stored_ms > time_ms)
+        })
+    }
 }

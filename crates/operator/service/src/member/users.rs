@@ -4,10 +4,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use raftmq_access::{
-    self as access, Action, Actions, Edit, EditError, Editor, Principal, ResourcePattern, Rule, UserUpdate,
+    self as access, Action, Actions, Edit, EditError, Editor, Principal, ResourcePattern, Rule, UserField,
+    UserUpdate,
 };
 use raftmq_api::text::name_of;
 use raftmq_api::*;
+use raftmq_cluster::records::{Named, Reach, UserChange};
 use raftmq_front::{Lockout, UserChangeError};
 
 use super::local::{LocalMember, matcher, not_found, problem_of};
@@ -68,13 +70,14 @@ impl LocalMember {
         }
     }
 
-    pub(super) async fn import_users(&self, plain_acl: &str) -> Result<Vec<String>, Problem> {
+    pub(super) async fn import_users(&self, plain_acl: &str, reach: Reach) -> Result<Vec<String>, Problem> {
         let (acl, reports) = access::read_acl_file(plain_acl);
         let errors = reports.iter().filter(|report| report.is_error).map(|report| format!("line {report}"));
         let acl = acl.ok_or_else(|| ProblemKind::Invalid.with(errors.collect::<Vec<_>>().join("; ")))?;
         let mut lifted = Vec::new();
+        let change = UserChange { reach, named: Named::WholeUsers };
         for (at, part) in acl.into_parts().into_iter().enumerate() {
-            match self.change_users(Lockout::Refused, |editor| part.edits(editor)).await {
+            match self.change_users(Lockout::Refused, &change, |editor| part.edits(editor)).await {
                 // This class promises that nothing has changed.
                 Err(problem) if at > 0 && problem.kind == ProblemKind::Unavailable => {
                     return Err(ProblemKind::OutcomeUnknown.with(format!("{problem}; import the file again")));
@@ -85,14 +88,58 @@ impl LocalMember {
         Ok(lifted)
     }
 
+    pub(super) async fn put_user(&self, put: &PutUser, reach: Reach) -> Result<Vec<String>, Problem> {
+        let change = UserChange { reach, named: named_by(put) };
+        let result = self
+            .change_users(lockout_of(put.force), &change, |editor| Ok(vec![edit_user(put, editor)?]))
+            .await;
+        if matches!(
+            (&result, &change.reach),
+            (Err(Problem { kind: ProblemKind::NotFound, .. }), Reach::Cluster(_))
+        ) {
+            self.record_for_others(put, change.reach).await.map_err(problem_of_change)?;
+        }
+        result
+    }
+
+    /// Records the change of a user that only other broker groups may have. New permissions are left out, because their
+    /// records would replace denials that are not known here.
+    async fn record_for_others(&self, put: &PutUser, reach: Reach) -> Result<(), UserChangeError> {
+        let key = &self.server.config().access.as_ref().ok_or(UserChangeError::NoKey)?.key;
+        let put = PutUser { allow: Vec::new(), ..put.clone() };
+        let change = UserChange { reach, named: named_by(&put) };
+        let blank =
+            PutUser { create: true, secret: put.secret.clone().or(Some("never stored".to_owned())), ..put };
+        let mut users = access::Directory::default();
+        let editor = Editor { directory: &users, key, salt: self.node.world.random.number() };
+        let edits = Vec::from_iter(edit_user(&blank, &editor));
+        users.apply(access::DirectoryChange { base_version: 0, now_ms: 0, edits: edits.clone() });
+        Ok(self.server.recorder().record_edits(&change, &users, &edits).await?)
+    }
+
+    /// A removal for the whole cluster is recorded even if this broker group lacks the user, as another one may have it.
+    pub(super) async fn delete_user(&self, old: &DeleteUser, reach: Reach) -> Result<Vec<String>, Problem> {
+        let is_recorded = matches!(reach, Reach::Cluster(_)) && access::check_user_name(&old.name).is_ok();
+        let mut missing = None;
+        let edit = |editor: &Editor<'_>| {
+            missing = editor.delete_user(&old.name).err();
+            Ok(Vec::from_iter((missing.is_none() || is_recorded).then(|| Edit::DeleteUser(old.name.clone()))))
+        };
+        let lifted = self
+            .change_users(lockout_of(old.force), &UserChange { reach, named: Named::WholeUsers }, edit)
+            .await?;
+        missing.map_or(Ok(lifted), |error| Err(problem_of_change(error.into())))
+    }
+
     /// Returns a sentence for each restriction that the edits have lifted.
-    pub(super) async fn change_users(
+    async fn change_users(
         &self,
         lockout: Lockout,
+        change: &UserChange,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<Vec<String>, Problem> {
         let mut lifted = Vec::new();
-        let changed = self.server.change_users(lockout, |editor| {
+        let changed = self.server.change_users(lockout, change, |editor| {
             let edits = edit(editor)?;
             lifted = edits.iter().flat_map(|edit| editor.lifted_restrictions(edit)).collect();
             Ok(edits)
@@ -100,8 +147,8 @@ impl LocalMember {
         changed.await.map(|()| lifted).map_err(problem_of_change)
     }
 
-    pub(super) async fn copy_users(&self, source: &str) -> Result<(), Problem> {
-        self.server.copy_users(source).await.map_err(problem_of_change)
+    pub(super) async fn copy_users(&self, source: &str, reach: Reach) -> Result<(), Problem> {
+        self.server.copy_users(source, reach).await.map_err(problem_of_change)
     }
 
     /// Returns the newest entries first. An action that another node has passed on is left out, as that node lists it with its user.
@@ -127,7 +174,26 @@ impl LocalMember {
     }
 }
 
-pub(super) fn lockout_of(force: bool) -> Lockout {
+fn named_by(put: &PutUser) -> Named {
+    let plain = [
+        put.secret.as_ref().map(|_| UserField::Secret),
+        put.role.map(|_| UserField::Super),
+        put.enabled.map(|_| UserField::Enabled),
+        put.requests_per_second.map(|_| UserField::RequestRate),
+        put.bytes_per_second.map(|_| UserField::ByteRate),
+    ];
+    let rules =
+        put.allow.iter().chain(&put.deny).chain(&put.revoke).filter_map(|text| text.split('=').next());
+    let resources =
+        rules.chain(put.role.map(|_| "Cluster:*")).flat_map(ResourcePattern::parse).map(UserField::Rules);
+    if put.create {
+        Named::WholeUsers
+    } else {
+        Named::Fields(plain.into_iter().flatten().chain(resources).collect())
+    }
+}
+
+fn lockout_of(force: bool) -> Lockout {
     if force { Lockout::Forced } else { Lockout::Refused }
 }
 
@@ -142,6 +208,7 @@ pub(super) fn problem_of_change(error: UserChangeError) -> Problem {
         UserChangeError::UsersUnknown(_) | UserChangeError::NoSource(_) => {
             ProblemKind::Unavailable.with(error)
         }
+        UserChangeError::Unfinished(_) => ProblemKind::OutcomeUnknown.with(error),
         UserChangeError::Group(error) => problem_of(error),
     }
 }
@@ -160,7 +227,7 @@ fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
 ///
 /// # Errors
 /// A value is invalid, a new user exists with other values, or another one does not exist.
-pub(super) fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
+fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
     let name = &put.name;
     let is_super = put.role.map(|role| role == UserRole::Own);
     let update = UserUpdate { secret: put.secret.as_deref(), is_super, is_enabled: put.enabled };

@@ -1,0 +1,36 @@
+//! [`Circle`]: the broker groups that share a home. Others may have been founded separately, and share only the name servers.
+
+use std::collections::BTreeSet;
+
+use crate::node::Node;
+
+pub(crate) struct Circle {
+    pub(crate) home: String,
+    /// The other broker groups, without those that a change of the layout is still adding.
+    pub(crate) followers: BTreeSet<String>,
+    /// False while the nodes' settings place the broker groups.
+    pub(crate) is_scaled: bool,
+    pub(crate) has_others: bool,
+}
+
+impl Circle {
+    pub(crate) fn of(node: &Node) -> Self {
+        let layout = node.layout();
+        let (home, mut followers): (_, BTreeSet<_>) = match &layout {
+            Some(layout) => (layout.home.clone(), layout.followers()),
+            None => (node.record.first_group.clone(), node.record.fixed_ports.keys().cloned().collect()),
+        };
+        followers.remove(&home);
+        let has_others =
+            layout.as_ref().map_or(!followers.is_empty(), |layout| layout.live_groups().count() > 1);
+        Self { home, followers, is_scaled: layout.is_some(), has_others }
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &str> {
+        self.followers.iter().chain([&self.home]).map(String::as_str)
+    }
+
+    pub(crate) fn contains(&self, broker: &str) -> bool {
+        self.all().any(|name| name == broker)
+    }
+}

@@ -1,0 +1,27 @@
+//! The layout of the cluster as data, and the decisions about it. Nothing here talks to a node.
+//!
+//! | module | content |
+//! |---|---|
+//! | `record` | the stored layout: nodes, broker groups, and the running change |
+//! | `membership` | the members of one broker group, as its leader reports them |
+//! | `balance` | chooses the nodes of replicas and of leaders |
+//! | `job` | the steps that move topics and messages |
+//! | `plan` | turns an operator's intention into steps |
+//! | `progress` | takes these steps, one round at a time |
+
+mod balance;
+mod job;
+mod membership;
+mod plan;
+mod progress;
+mod record;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use job::{Aim, Elsewhere, Job, JobReport, Phase, Reshape, Topics};
+pub use membership::Membership;
+pub(crate) use membership::{Memberships, Seat};
+pub use plan::{Intention, is_plain_name};
+pub(crate) use plan::{Survey, no_leader};
+pub(crate) use progress::{Action, Memory};
+pub use record::{GroupRecord, Layout, NodeRecord, PORT_STRIDE, VIP_PORT_DISTANCE};

@@ -1,0 +1,36 @@
+//! Makes one cluster of several broker groups. `docs/internals/layout.md` and `docs/internals/metadata.md` explain the design.
+//!
+//! | module | content |
+//! |---|---|
+//! | `node`, `member` | what this crate needs from its process, and from a running member |
+//! | [`call`], [`brokers`], [`polling`], [`fan_out`] | requests between nodes, and the ways to their members |
+//! | [`layout`], `scaling` | the nodes and the places of the broker groups; the changes of these |
+//! | `circle` | the broker groups that share a home |
+//! | [`records`] | users, settings, topics and consumer groups as versioned records |
+//! | `reconciler` | exchanges these records, and applies them |
+//! | [`logins`] | decides who may log in while a member's users may be outdated |
+//! | `rate_limits` | the shares of rate limits |
+//! | [`level9`] | the journal, which serves a cluster until its upgrade from 0.4.0 is finished |
+//! | `cluster` | the tasks and the entrances of all these |
+
+pub mod brokers;
+pub mod call;
+mod circle;
+mod cluster;
+pub mod fan_out;
+pub mod layout;
+pub mod level9;
+pub mod logins;
+mod member;
+mod node;
+pub mod polling;
+mod rate_limits;
+mod reconciler;
+pub mod records;
+mod scaling;
+
+pub use cluster::Cluster;
+pub use member::{Member, MemberPort, Members, Outcome};
+pub use node::{IgnoredSetting, Node, SettingCatalog, reachable_address};
+pub use reconciler::{act_everywhere, behind_findings, forget_separate_group, page_of};
+pub use scaling::Home;

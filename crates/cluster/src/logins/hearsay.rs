@@ -1,0 +1,139 @@
+//! [`Hearsay`]: the records about users that a node has heard of, although its member may not have them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use raftmq_access::{AclKey, Directory};
+use raftmq_broker::state::{Record, RecordSet};
+
+use crate::brokers::Brokers;
+use crate::call::{Cursor, RecordQuery};
+use crate::circle::Circle;
+use crate::reconciler::exchange::{Page, Peers, concerns_logins};
+use crate::records::{View, roster};
+
+/// Returns true if other broker groups can serve while the home is down, so that a member which was away needs a witness.
+pub fn needs_witness(brokers: &Brokers) -> bool {
+    let circle = Circle::of(&brokers.node);
+    circle.is_scaled && circle.has_others
+}
+
+pub fn is_home(brokers: &Brokers, broker: &str) -> bool {
+    Circle::of(&brokers.node).home == broker
+}
+
+/// Says who has answered one round of questions.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Hearing {
+    /// The leader of the home is a witness for all. So is a member that has heard one since it was last away, for its own
+    /// broker group and, if it leads another one, for the home.
+    pub has_witness: bool,
+    pub has_all_leaders: bool,
+}
+
+#[derive(Default)]
+pub struct Hearsay {
+    set: RecordSet,
+    cursors: BTreeMap<String, Cursor>,
+    /// True if the cluster may have lost some of these records in a restore.
+    may_be_lost: bool,
+}
+
+impl Hearsay {
+    pub fn remembering(records: Vec<Record>) -> Self {
+        let mut hearsay = Self { may_be_lost: !records.is_empty(), ..Self::default() };
+        for record in records {
+            hearsay.set.merge(record.into());
+        }
+        hearsay
+    }
+
+    pub fn records(&self) -> &RecordSet {
+        &self.set
+    }
+
+    /// Returns all records if they contradict one of these lists of users for `broker`, and otherwise none.
+    pub fn contradicting(&self, broker: &str, lists: &[Arc<Directory>], key: &AclKey) -> Vec<Record> {
+        let view = View::new(&self.set, broker);
+        let is_needed = lists.iter().any(|users| view.confirmed(users, key) != **users);
+        self.set.after(0).take_while(|_| is_needed).map(|(_, record)| Record::clone(record)).collect()
+    }
+
+    /// Returns true if the cluster is known to use records instead of the journal.
+    pub fn is_upgraded(&self, brokers: &Brokers) -> bool {
+        let home = Circle::of(&brokers.node).home;
+        let is_upgraded = |set: &RecordSet| roster::is_upgraded(set, &home);
+        is_upgraded(&self.set) || brokers.all_running().iter().any(|own| own.records(is_upgraded))
+    }
+
+    /// Asks all broker groups for their records, on behalf of this node's member of `broker`.
+    pub async fn hear(&mut self, brokers: &Brokers, broker: &str) -> Hearing {
+        let peers = Peers::listed_in(brokers, brokers.latest_directory().await);
+        let mut hearing = self.hear_all(&peers, broker).await;
+        if self.may_be_lost && hearing.has_all_leaders {
+            let mut fresh = Self::default();
+            if fresh.hear_all(&peers, broker).await.has_all_leaders {
+                *self = fresh;
+            }
+        }
+        if !hearing.has_witness && broker != peers.circle.home && needs_witness(brokers) {
+            let pages = peers.fetch_from_members(broker, self.query(broker, 0)).await;
+            hearing.has_witness = pages.iter().any(|page| page.is_of_witness && !page.has_more);
+            pages.into_iter().for_each(|page| self.absorb(broker, page));
+        }
+        hearing
+    }
+
+    async fn hear_all(&mut self, peers: &Peers<'_>, broker: &str) -> Hearing {
+        // A broker group that has the same records as the member's own table need not send any.
+        let own = peers.brokers.running(broker).filter(|_| self.cursors.is_empty());
+        let digest = own.map_or(0, |own| own.records(|set| self.copy(set)));
+        let mut asked: Vec<_> = peers.listed().collect();
+        let mut leaders = BTreeMap::new();
+        while !asked.is_empty() {
+            let answers =
+                join_all(asked.iter().map(|name| peers.fetch(name, self.query(name, digest)))).await;
+            for (name, pages) in std::mem::take(&mut asked).into_iter().zip(answers) {
+                let Some(page) = pages.into_iter().max_by_key(|page| (page.next.number, page.is_of_leader))
+                else {
+                    continue;
+                };
+                if page.has_more {
+                    asked.push(name);
+                } else if page.is_of_leader {
+                    leaders.insert(name, page.is_of_witness);
+                }
+                self.absorb(name, page);
+            }
+        }
+        let home = peers.circle.home.as_str();
+        let is_witness_for_home =
+            |(name, is_witness): (&&str, &bool)| *is_witness && peers.circle.contains(name);
+        Hearing {
+            has_witness: leaders.contains_key(home)
+                || broker == home && leaders.iter().any(is_witness_for_home),
+            has_all_leaders: peers.expected(&self.set).iter().all(|name| leaders.contains_key(name.as_str())),
+        }
+    }
+
+    fn copy(&mut self, table: &RecordSet) -> u64 {
+        for (_, record) in table.after(0).filter(|(_, record)| concerns_logins(record)) {
+            self.set.merge(record.clone());
+        }
+        table.digest()
+    }
+
+    fn query(&self, broker: &str, digest: u64) -> RecordQuery {
+        let after = self.cursors.get(broker).cloned().unwrap_or_default();
+        RecordQuery { after, digest, is_for_logins: true, needs_leader: false }
+    }
+
+    fn absorb(&mut self, broker: &str, page: Page) {
+        for record in page.records {
+            self.set.merge(record.into());
+        }
+        self.may_be_lost |= self.cursors.get(broker).is_some_and(|old| old.group_id != page.next.group_id);
+        self.cursors.insert(broker.to_owned(), page.next);
+    }
+}

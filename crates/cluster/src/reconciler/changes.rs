@@ -1,0 +1,193 @@
+//! Takes an operator's change to all broker groups. One of them, the *writer*, tries the change and stores its records. The others
+//! are then asked to reconcile at once, so that the operator learns their results.
+
+use futures_util::future::join_all;
+use raftmq_api::{Finding, LayoutPlan, Problem, ProblemKind, Request, RetireBroker, Severity, tr};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::apply::{is_temporary, is_valid};
+use super::exchange::Peers;
+use super::namesakes::Namesakes;
+use crate::call::{Call, Recorded};
+use crate::circle::Circle;
+use crate::fan_out::FanOut;
+use crate::level9;
+use crate::records::definitions::Values;
+use crate::records::roster;
+
+fn changes_users(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::PutUser(_) | Request::DeleteUser(_) | Request::ImportUsers(_) | Request::CopyUsers(_)
+    )
+}
+
+fn is_revocation(request: &Request) -> bool {
+    match request {
+        Request::DeleteUser(_) => true,
+        Request::PutUser(put) if !put.create => {
+            put.secret.is_some()
+                || put.enabled == Some(false)
+                || !put.deny.is_empty()
+                || !put.revoke.is_empty()
+        }
+        _ => false,
+    }
+}
+
+/// Returns `None` if the broker group does not use records, or does not know the call.
+async fn call_if_known<T: DeserializeOwned>(
+    fan_out: &FanOut<'_>,
+    broker: &str,
+    call: &Call,
+) -> Result<Option<T>, Problem> {
+    match fan_out.brokers.execute(&fan_out.directory, broker, call).await {
+        Err(problem) if problem.kind == ProblemKind::Refused => Ok(None),
+        answer => serde_json::from_value(answer?).map_err(|error| ProblemKind::Failed.with(error)),
+    }
+}
+
+/// Executes an action on all broker groups, through records if it changes metadata.
+pub async fn act_everywhere(
+    fan_out: &FanOut<'_>,
+    request: &Request,
+) -> Result<Vec<(String, Value)>, Problem> {
+    let FanOut { brokers, directory, .. } = fan_out;
+    let plain = Call::of(request.clone());
+    let listed = directory.select(None)?;
+    let circle = Circle::of(&brokers.node);
+    let own = brokers.running(&circle.home).filter(|_| listed.len() == 1 && !circle.has_others);
+    let is_alone = own.is_some_and(|own| !own.records(|set| roster::has_others(set, own.name())));
+    if !changes_users(request) && (is_alone || Values::of_any(request, 0, &*brokers.node.settings).is_none())
+    {
+        return fan_out.execute(None, plain).await;
+    }
+    let Some((writer, Recorded { result, records, expected })) =
+        find_writer(fan_out, &circle, request).await?
+    else {
+        return Box::pin(level9::act_everywhere(fan_out, request)).await;
+    };
+    if !is_valid(&result) {
+        return fan_out.combine(&plain, vec![(&writer, result)]);
+    }
+    let scope = records.first().map(|record| record.scope.clone());
+    let is_recorded = |name: &str| scope.as_ref().is_some_and(|scope| scope.includes(name));
+    let reconcile = Call::Reconcile { writer: writer.clone(), records };
+    let execute = async |name: &str| {
+        if name == writer {
+            return result.clone();
+        }
+        if is_recorded(name)
+            && let Some(result) = call_if_known(fan_out, name, &reconcile).await?
+        {
+            return result;
+        }
+        brokers.execute(directory, name, &plain).await
+    };
+    let results = join_all(listed.iter().map(|name| execute(name))).await;
+    let mut results: Vec<_> = listed.iter().copied().zip(results).collect();
+    for name in expected.iter().filter(|name| is_recorded(name) && !listed.contains(&name.as_str())) {
+        let absence = tr!("answer-broker-group-is-not-running", name);
+        match changes_users(request) {
+            true => results.push((name, Err(ProblemKind::Unavailable.with(absence)))),
+            false => fan_out.warn(format!("{absence}.")),
+        }
+    }
+    let is_late = |(name, result): &&(&str, Result<Value, Problem>)| {
+        is_recorded(name)
+            && (expected.contains(*name) || circle.contains(name))
+            && result.as_ref().is_err_and(is_temporary)
+    };
+    let late: Vec<_> = results.iter().filter(is_late).map(|(name, _)| *name).collect();
+    fan_out.combine_with_late(&plain, results, &late)
+}
+
+/// The home is the writer. While it has no leader, another broker group takes a revocation, or any change of a cluster that
+/// was never scaled. Returns `None` while the cluster uses the journal.
+async fn find_writer(
+    fan_out: &FanOut<'_>,
+    circle: &Circle,
+    request: &Request,
+) -> Result<Option<(String, Recorded)>, Problem> {
+    let home = circle.home.as_str();
+    let needs_home = circle.is_scaled && circle.has_others;
+    let others = fan_out.directory.select(None)?.into_iter();
+    let others = others.filter(|name| *name != home && (!needs_home || is_revocation(request)));
+    let namesakes = Namesakes::find(fan_out, request).await;
+    let mut failures = Vec::new();
+    for writer in Vec::from_iter([home].into_iter().chain(others)) {
+        let listed = fan_out.directory.addresses.keys().cloned().collect();
+        let call = Call::Record {
+            request: Box::new(request.clone()),
+            listed,
+            except: namesakes.judging_alone(writer, request),
+        };
+        match call_if_known(fan_out, writer, &call).await {
+            Ok(recorded) => return Ok(recorded.map(|recorded| (writer.to_owned(), recorded))),
+            Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
+                return Err(problem.kind.with(format!(
+                    "{writer}: {problem}. The outcome of your change is not known yet. The change will be applied \
+                     either to all broker groups or to none of them"
+                )));
+            }
+            Err(problem) => failures.push(format!("{writer}: {problem}")),
+        }
+    }
+    let failures = failures.join("; ");
+    Err(ProblemKind::Unavailable.with(match needs_home {
+        true => format!(
+            "{failures}. Changes for the whole cluster are possible only while the broker group {home} has a leader. \
+             To change only one broker group now, select that broker group with --broker"
+        ),
+        false => failures,
+    }))
+}
+
+/// Stops expecting a broker group that is down and in no layout. Returns `None` if the request is about another kind.
+pub async fn forget_separate_group(
+    fan_out: &FanOut<'_>,
+    retire: &RetireBroker,
+) -> Result<Option<LayoutPlan>, Problem> {
+    let FanOut { brokers, directory, .. } = fan_out;
+    let broker = &retire.broker;
+    let peers = Peers::listed_in(brokers, directory.clone());
+    let is_placed = brokers.node.layout().is_some_and(|layout| layout.groups.contains_key(broker));
+    let own =
+        brokers.all_running().into_iter().find(|own| own.records(|set| peers.expected(set)).contains(broker));
+    let Some(own) = own.filter(|_| retire.force && !is_placed && !directory.addresses.contains_key(broker))
+    else {
+        return Ok(None);
+    };
+    if !retire.preview {
+        let records = vec![roster::service(broker, own.recorder().next_version(), false)];
+        let news = Call::Reconcile { writer: own.name().to_owned(), records };
+        brokers.call::<Value>(directory, &peers.circle.home, &news).await?;
+    }
+    Ok(Some(LayoutPlan {
+        message: if retire.preview {
+            tr!("layout-this-is-preview")
+        } else {
+            tr!("layout-broker-group-is-forgotten", broker)
+        },
+        brokers: vec![broker.clone()],
+        change: None,
+        steps: vec![tr!("layout-give-up", broker)],
+        notes: Vec::new(),
+    }))
+}
+
+/// Names the broker groups that have missed changes, as the leader of the home sees them.
+pub async fn behind_findings(fan_out: &FanOut<'_>, with_leader: &[&str]) -> Result<Vec<Finding>, Problem> {
+    let circle = Circle::of(&fan_out.brokers.node);
+    if !circle.has_others || !with_leader.contains(&circle.home.as_str()) {
+        return Ok(Vec::new());
+    }
+    let behind: Vec<String> = fan_out.brokers.call(&fan_out.directory, &circle.home, &Call::Behind).await?;
+    let finding = |broker: String| {
+        let text = tr!("layout-has-missed-changes-of-users", broker);
+        let remedy = tr!("layout-start-its-nodes-it-gets");
+        Finding { broker: Some(broker), ..Finding::new(Severity::Warning, text, remedy) }
+    };
+    Ok(behind.into_iter().map(finding).collect())
+}

@@ -1,0 +1,391 @@
+//! [`Reconciler`]: the leader of each broker group merges the records of all others every second, and applies them. It makes no
+//! difference whether its broker group was running, down, cut off or restored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, SubjectKind};
+use serde_json::Value;
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::time::{Instant, timeout};
+
+use super::apply::{Applier, is_temporary, is_valid};
+use super::exchange::Peers;
+use super::seeding::seed;
+use crate::brokers::Brokers;
+use crate::call::{Call, Cursor, RecordQuery, Recorded};
+use crate::circle::Circle;
+use crate::level9;
+use crate::member::Member;
+use crate::records::definitions::{FURTHER_CREATION, Values};
+use crate::records::{Reach, View, is_of_users, roster, unavailable};
+
+/// A broker group that knows no other looks for one at this interval. A new one also introduces itself.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+/// An operator's change waits this long for the records of other broker groups.
+const MERGE_PATIENCE: Duration = Duration::from_secs(1);
+/// An answer has this many records of its change at most. The broker groups fetch the others.
+const SENT_RECORDS_MAX: usize = 64;
+
+/// The reconciler of each broker group that this node has led, with the id of that broker group.
+#[derive(Default)]
+pub(crate) struct Reconcilers(Mutex<BTreeMap<String, (String, Arc<Memory>)>>);
+
+#[derive(Default)]
+struct Memory {
+    /// Changes are made one at a time.
+    turn: AsyncMutex<Applier>,
+    peers: Mutex<BTreeMap<String, Peer>>,
+    searched_at: Mutex<Option<Instant>>,
+}
+
+#[derive(Default)]
+struct Peer {
+    merged: Cursor,
+    /// `None` until all records of the peer's leader have been merged once.
+    applied_version: Option<u64>,
+}
+
+pub(crate) struct Reconciler<'a> {
+    brokers: &'a Brokers,
+    member: &'a Member,
+    memory: Arc<Memory>,
+}
+
+impl Reconcilers {
+    pub(crate) fn of<'a>(&self, brokers: &'a Brokers, member: &'a Member) -> Reconciler<'a> {
+        let id = member.status().group_id.unwrap_or_default();
+        let names = brokers.members.names();
+        let mut all = self.0.lock();
+        all.retain(
+            |name, (known, _)| if name == member.name() { *known == id } else { names.contains(name) },
+        );
+        let memory = all.entry(member.name().to_owned()).or_insert((id, Arc::default())).1.clone();
+        Reconciler { brokers, member, memory }
+    }
+}
+
+impl Reconciler<'_> {
+    pub(crate) async fn take_round(&self) -> Result<(), Problem> {
+        let Self { brokers, member, memory } = self;
+        if !member.recorder().is_enabled() {
+            return self.finish_upgrade_if_restored().await;
+        }
+        let is_alone = !member.records(|set| roster::has_others(set, member.name()))
+            && !Circle::of(&brokers.node).has_others
+            && (member.restored_ms().is_none() || member.is_copy());
+        let searches = memory.searched_at.lock().is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL);
+        if is_alone && !searches {
+            return self.apply_pending().await;
+        }
+        let peers = Peers::find(brokers).await;
+        let version = member.records(RecordSet::highest_version);
+        self.merge_all(&peers, searches).await?;
+        self.report_service(&peers).await?;
+        let applied = self.apply_pending().await;
+        if peers.circle.home == member.name() && level9::end_journal(brokers, member).await? {
+            member.set_behind(self.behind(&peers.circle, version));
+            self.seed_groups_of_settings(&peers).await?;
+        }
+        if searches && (!is_alone || member.records(|set| roster::is_upgraded(set, member.name()))) {
+            *memory.searched_at.lock() = Some(Instant::now());
+        }
+        applied
+    }
+
+    /// Only a search asks the brokers that have had no records so far.
+    async fn merge_all(&self, peers: &Peers<'_>, searches: bool) -> Result<(), Problem> {
+        let recorder = self.member.recorder();
+        recorder.enter(recorder.next_version()).await.map_err(unavailable)?;
+        let silent = recorder.read(|set| roster::without_records(set, u64::MAX));
+        let is_asked = |name: &&str| {
+            *name != recorder.broker && (searches || !silent.contains(*name) || peers.circle.contains(name))
+        };
+        join_all(peers.listed().filter(is_asked).map(|name| self.merge_from(peers, name))).await;
+        let known = recorder.read(roster::names);
+        let new = peers.listed().filter(|name| !known.contains(*name) && !peers.circle.contains(name));
+        let sightings: Vec<_> = new.map(|name| roster::sighting(name, recorder.next_version())).collect();
+        recorder.note(sightings).await.map_err(unavailable)
+    }
+
+    async fn merge_from(&self, peers: &Peers<'_>, name: &str) {
+        loop {
+            let after =
+                self.memory.peers.lock().get(name).map(|peer| peer.merged.clone()).unwrap_or_default();
+            let query = RecordQuery {
+                after,
+                digest: self.member.records(RecordSet::digest),
+                ..RecordQuery::default()
+            };
+            let pages = peers.fetch(name, query).await;
+            let Some(page) = pages.into_iter().max_by_key(|page| page.next.number) else { return };
+            if self.member.recorder().merge(page.records).await.is_err() {
+                return;
+            }
+            let mut known = self.memory.peers.lock();
+            let peer = known.entry(name.to_owned()).or_default();
+            peer.merged = page.next;
+            if !page.has_more {
+                peer.applied_version =
+                    page.is_of_leader.then_some(page.applied_version).or(peer.applied_version);
+                return;
+            }
+        }
+    }
+
+    /// Enters this broker group in the roster, and tells the others at once if its service begins or ends.
+    async fn report_service(&self, peers: &Peers<'_>) -> Result<(), Problem> {
+        let member = self.member;
+        let (name, recorder) = (member.name(), member.recorder());
+        let is_in_service = !member.is_drained();
+        let since = member.restored_ms().map_or(0, i64::cast_unsigned);
+        if member.records(|set| roster::services(set, since).get(name) == Some(&is_in_service)) {
+            return Ok(());
+        }
+        let version = recorder.next_version().max(since);
+        recorder.enter(version).await.map_err(unavailable)?;
+        let records = vec![roster::service(name, version, is_in_service)];
+        recorder.note(records.clone()).await.map_err(unavailable)?;
+        let news = Call::Reconcile { writer: name.to_owned(), records };
+        let known: Vec<_> = peers.listed().filter(|peer| *peer != name).collect();
+        join_all(
+            known
+                .iter()
+                .map(|peer| timeout(MERGE_PATIENCE, self.brokers.execute(&peers.directory, peer, &news))),
+        )
+        .await;
+        Ok(())
+    }
+
+    async fn apply_pending(&self) -> Result<(), Problem> {
+        self.check_seeded()?;
+        self.memory.turn.lock().await.apply_pending(self.member).await
+    }
+
+    /// The records of a new broker group wait until it has the definitions that they change.
+    fn check_seeded(&self) -> Result<(), Problem> {
+        let name = self.member.name();
+        let layout = self.brokers.node.layout().filter(|layout| layout.is_inheriting(name));
+        match layout.and_then(|layout| Some(layout.groups.get(name)?.generation)) {
+            Some(generation)
+                if self.member.records(|set| roster::seeded_generation(set, name)) != Some(generation) =>
+            {
+                Err(ProblemKind::Unavailable
+                    .with("the broker group is new, and is still getting its first settings"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the broker groups that have not applied some record up to `version`.
+    fn behind(&self, circle: &Circle, version: u64) -> Vec<String> {
+        let is_behind = |name: &&String| {
+            let applied =
+                self.memory.peers.lock().get(*name).and_then(|peer| peer.applied_version).unwrap_or(0);
+            applied < version
+                && self.member.records(|set| {
+                    let view = View::new(set, name);
+                    set.after(0).rev().any(|(_, record)| {
+                        (applied + 1..=version).contains(&record.version)
+                            && !matches!(record.subject.kind, SubjectKind::Broker | SubjectKind::Upgrade)
+                            && view.is_current(record)
+                    })
+                })
+        };
+        circle.followers.iter().filter(is_behind).cloned().collect()
+    }
+
+    fn has_merged(&self, name: &str) -> bool {
+        name == self.member.name()
+            || self.memory.peers.lock().get(name).is_some_and(|peer| peer.applied_version.is_some())
+    }
+
+    /// Returns the broker groups that may have newer records than this one, if it was restored.
+    fn unmerged_since_restore(&self, peers: &Peers<'_>) -> Vec<String> {
+        let expected = self.member.restored_ms().map(|_| self.member.records(|set| peers.expected(set)));
+        expected.into_iter().flatten().filter(|name| !self.has_merged(name)).collect()
+    }
+
+    async fn seed_groups_of_settings(&self, peers: &Peers<'_>) -> Result<(), Problem> {
+        for name in &peers.circle.followers {
+            if self.has_merged(name) && !self.member.records(|set| roster::is_seeded(set, name)) {
+                self.seed(name, None).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a new broker group the definitions of this one, which is the home.
+    pub(crate) async fn seed(&self, broker: &str, generation: Option<u64>) -> Result<(), Problem> {
+        let peers = Peers::find(self.brokers).await;
+        if level9::end_journal(self.brokers, self.member).await? {
+            if let Some(other) = self.unmerged_since_restore(&peers).iter().find(|name| *name != broker) {
+                return Err(ProblemKind::Unavailable.with(format!(
+                    "{} was restored, and {other} may have newer users and settings: start {other}, or cancel this \
+                     change and give {other} up with `raftmq cluster retire-broker --force`",
+                    self.member.name()
+                )));
+            }
+            self.apply_pending().await?;
+        }
+        Box::pin(seed(&peers, self.member, broker, generation)).await
+    }
+
+    /// A backup of 0.4.0 cannot store records. If its cluster has left that release for good, the restored broker group follows.
+    async fn finish_upgrade_if_restored(&self) -> Result<(), Problem> {
+        if self.member.restored_ms().is_none() || self.member.is_copy() || !self.member.follows_users() {
+            return Ok(());
+        }
+        let peers = Peers::find(self.brokers).await;
+        for name in peers.circle.all().filter(|name| *name != self.member.name()) {
+            let pages =
+                peers.fetch(name, RecordQuery { is_for_logins: true, ..RecordQuery::default() }).await;
+            let upgrade = SubjectKind::Upgrade.named(&peers.circle.home);
+            if pages.iter().flat_map(|page| &page.records).any(|record| record.subject == upgrade) {
+                return level9::finish_upgrade(self.brokers, self.member).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers [`Call::Record`]. Returns `None` while the cluster uses the journal.
+    pub(crate) async fn record(
+        &self,
+        request: Request,
+        listed: BTreeSet<String>,
+        except: BTreeSet<String>,
+    ) -> Result<Option<Recorded>, Problem> {
+        let Self { brokers, member, memory } = self;
+        member.replica().group().wait_for_first_feature_level().await;
+        if !level9::end_journal(brokers, member).await? {
+            return Ok(None);
+        }
+        let peers = Peers::find(brokers).await;
+        if !self.unmerged_since_restore(&peers).is_empty() {
+            let _ = timeout(MERGE_PATIENCE, self.merge_all(&peers, false)).await;
+        }
+        self.report_service(&peers).await.map_err(|problem| ProblemKind::Unavailable.with(problem))?;
+        self.check_seeded()?;
+        let mut applier = memory.turn.lock().await;
+        applier.apply_pending(member).await.or_else(|problem| match is_temporary(&problem) {
+            true => Err(ProblemKind::Unavailable.with(problem)),
+            false => Ok(()),
+        })?;
+        let recorder = member.recorder();
+        let new =
+            peers.circle.all().filter(|name| member.records(|set| roster::entered_at(set, name)).is_none());
+        let entries: Vec<_> = new.map(|name| roster::entry(name, recorder.next_version())).collect();
+        recorder.note(entries).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
+        let brokers_of = |peers: &Peers<'_>| &(&member.records(|set| peers.known(set)) | &listed) - &except;
+        let names = brokers_of(&peers);
+        let (result, mut records) = match Values::of_any(&request, recorder.now_ms(), &*brokers.node.settings)
+        {
+            Some(values) => self.record_values(request, values, &names).await?,
+            None => self.record_users(request, &names).await,
+        };
+        if result.as_ref().is_err_and(is_temporary) {
+            return result.map(|_| None);
+        }
+        // A broker group that was founded meanwhile may have copied the users before this change.
+        if records.first().is_some_and(|record| is_of_users(&record.subject)) {
+            let scope = Scope::among(&(&brokers_of(&Peers::find(brokers).await) - &names));
+            let copies = records
+                .iter()
+                .filter(|_| scope != Scope::NONE)
+                .map(|record| Record { scope: scope.clone(), ..record.clone() });
+            recorder.note(copies.collect()).await.map_err(|error| ProblemKind::OutcomeUnknown.with(error))?;
+        }
+        records.truncate(SENT_RECORDS_MAX);
+        Ok(Some(Recorded { result, records, expected: member.records(|set| peers.expected(set)) }))
+    }
+
+    async fn record_users(
+        &self,
+        request: Request,
+        names: &BTreeSet<String>,
+    ) -> (Result<Value, Problem>, Vec<Record>) {
+        let scope = Scope::among(names);
+        let before = self.member.records(RecordSet::last_number);
+        let result = self.member.act(request, Reach::Cluster(names.clone())).await;
+        let records = self.member.records(|set| {
+            let new = set.after(before).map(|(_, record)| Record::clone(record));
+            new.filter(|record| is_of_users(&record.subject) && record.scope == scope).collect()
+        });
+        (result, records)
+    }
+
+    /// Only an attempt tells whether a change is valid, so no other broker group sees its records before.
+    async fn record_values(
+        &self,
+        request: Request,
+        values: Values,
+        names: &BTreeSet<String>,
+    ) -> Result<(Result<Value, Problem>, Vec<Record>), Problem> {
+        let recorder = self.member.recorder();
+        let mut records = values.records(recorder.next_version(), &Scope::among(names));
+        recorder.write(RecordCommand::Propose(records.clone())).await.map_err(unavailable)?;
+        let result = self.member.act(request, Reach::Own).await;
+        let unknown = |error| ProblemKind::OutcomeUnknown.with(error);
+        match result.as_ref().err().map(|problem| problem.kind) {
+            Some(ProblemKind::OutcomeUnknown) => return Ok((result, Vec::new())),
+            Some(ProblemKind::Exists) => {
+                records.iter_mut().for_each(|record| record.field = FURTHER_CREATION.to_owned());
+                recorder.write(RecordCommand::Propose(records.clone())).await.map_err(unknown)?;
+            }
+            _ => {}
+        }
+        recorder.write(RecordCommand::Conclude { are_valid: is_valid(&result) }).await.map_err(unknown)?;
+        Ok((result, records))
+    }
+
+    /// Answers [`Call::Reconcile`] with the result of the first record. Returns `None` if this broker group stores no records yet.
+    pub(crate) async fn reconcile(
+        &self,
+        writer: &str,
+        records: Vec<Record>,
+    ) -> Result<Option<Result<Value, Problem>>, Problem> {
+        let recorder = self.member.recorder();
+        self.member.replica().group().wait_for_first_feature_level().await;
+        if !recorder.is_enabled() {
+            return Ok(None);
+        }
+        let awaited = records.first().filter(|record| record.subject.kind != SubjectKind::Broker).cloned();
+        let version = awaited.as_ref().map_or_else(|| recorder.next_version(), |awaited| awaited.version);
+        recorder.enter(version).await.map_err(unavailable)?;
+        // The writer's earlier records come first, if this node can reach it.
+        let peers = Peers::find(self.brokers).await;
+        let merging = self.merge_from(&peers, writer);
+        if records.len() < SENT_RECORDS_MAX {
+            drop(timeout(MERGE_PATIENCE, merging).await)
+        } else {
+            merging.await
+        }
+        recorder.merge(records).await.map_err(unavailable)?;
+        let Some(awaited) = awaited else {
+            return Ok(Some(self.apply_pending().await.map(|()| Value::Null)));
+        };
+        self.report_service(&peers).await?;
+        self.check_seeded()?;
+        match self.memory.turn.lock().await.result_of(self.member, awaited).await {
+            Err(problem) if is_temporary(&problem) => Err(problem),
+            result => Ok(Some(result)),
+        }
+    }
+
+    /// Makes a change on this broker group alone.
+    pub(crate) async fn act_alone(&self, request: Request) -> Result<Value, Problem> {
+        let recorder = self.member.recorder();
+        let values = Values::of_any(&request, recorder.now_ms(), &*self.brokers.node.settings);
+        if values.is_none() || !recorder.read(|set| roster::has_others(set, recorder.broker)) {
+            return self.member.act(request, Reach::Own).await;
+        }
+        let _turn = self.memory.turn.lock().await;
+        let output = self.member.act(request, Reach::Own).await?;
+        recorder.note_override(values).await;
+        Ok(output)
+    }
+}

@@ -1,0 +1,25 @@
+//! Keeps the metadata of each broker group equal to its records.
+//!
+//! | module | content |
+//! |---|---|
+//! | `exchange` | fetches the records of other broker groups |
+//! | `apply` | applies pending records |
+//! | `retention` | recognizes the values that would let stored messages expire |
+//! | `leader` | a leader's rounds, and its part in an operator's change |
+//! | `seeding` | gives a new broker group the definitions from before its time |
+//! | `changes`, `namesakes` | take an operator's change to all broker groups |
+//! | `idle_lanes` | ends the lanes that no broker group uses |
+
+mod apply;
+mod changes;
+pub(crate) mod exchange;
+mod idle_lanes;
+mod leader;
+mod namesakes;
+mod retention;
+mod seeding;
+
+pub use changes::{act_everywhere, behind_findings, forget_separate_group};
+pub use exchange::page_of;
+pub(crate) use idle_lanes::end_idle_lanes;
+pub(crate) use leader::{Reconciler, Reconcilers};

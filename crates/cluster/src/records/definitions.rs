@@ -1,0 +1,162 @@
+//! Settings, topics and consumer groups as records. Fields and values are the parameters of the operators' API, in JSON.
+
+use std::sync::Arc;
+
+use raftmq_api::{DeleteGroup, DeleteTopic, Request};
+use raftmq_broker::state::{Record, Scope, Subject, SubjectKind};
+use serde_json::{Value, json};
+
+use crate::node::SettingCatalog;
+
+/// The subject has to exist. The value has its first settings.
+pub(crate) const CREATION: &str = "creation";
+/// The same for a subject that its writer had already. It does not replace the first settings.
+pub(crate) const FURTHER_CREATION: &str = "further creation";
+const MODE_PREFIX: &str = "mode/";
+const DRAIN_PREFIX: &str = "drain/";
+pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";
+
+/// New values for some fields of one subject.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Values {
+    pub(crate) subject: Subject,
+    pub(crate) fields: Vec<(String, Value)>,
+}
+
+impl Values {
+    /// Returns `None` unless the request changes a setting, a topic or a consumer group. A deletion has `now_ms` as its value.
+    pub(crate) fn of(request: &Request, now_ms: i64) -> Option<Self> {
+        let mut parameters = request.parameters();
+        parameters.remove("broker");
+        let subject = match (parameters.get("group"), parameters.get("topic")) {
+            (Some(group), _) => SubjectKind::Group.named(group.as_str()?),
+            (None, topic) => SubjectKind::Topic.named(topic?.as_str()?),
+        };
+        let fields = match request {
+            Request::CreateTopic(_) | Request::CreateGroup(_) => {
+                vec![(CREATION.to_owned(), parameters.into())]
+            }
+            Request::DeleteTopic(DeleteTopic { keep_settings: false, .. }) | Request::DeleteGroup(_) => {
+                vec![(String::new(), now_ms.into())]
+            }
+            Request::SetRequestMode(set) => vec![(format!("{MODE_PREFIX}{}", set.topic), parameters.into())],
+            Request::ChangeTopic(_) | Request::ChangeGroup(_) => {
+                parameters.into_iter().flat_map(fields_of).collect()
+            }
+            _ => return None,
+        };
+        Some(Self { subject, fields })
+    }
+
+    pub(crate) fn of_any(request: &Request, now_ms: i64, settings: &dyn SettingCatalog) -> Option<Self> {
+        let Request::ChangeSetting(change) = request else { return Self::of(request, now_ms) };
+        settings
+            .to_rocketmq(&change.key, &change.value)
+            .ok()
+            .map(|(name, value)| Self::of_setting(name, &value))
+    }
+
+    /// The name and the value are in RocketMQ's notation.
+    pub(crate) fn of_setting(name: &str, value: &str) -> Self {
+        Self { subject: SubjectKind::Setting.named(name), fields: vec![(String::new(), value.into())] }
+    }
+
+    pub(crate) fn records(self, version: u64, scope: &Scope) -> Vec<Record> {
+        let Self { subject, fields } = self;
+        let record = |(field, value): (String, Value)| Record {
+            version,
+            subject: subject.clone(),
+            field,
+            scope: scope.clone(),
+            value: value.to_string().into_bytes(),
+        };
+        fields.into_iter().map(record).collect()
+    }
+}
+
+fn fields_of((parameter, value): (String, Value)) -> Vec<(String, Value)> {
+    let items = value.as_array().into_iter().flatten().filter_map(Value::as_str);
+    match parameter.as_str() {
+        "topic" | "group" => Vec::new(),
+        "attributes" => items
+            .filter_map(|text| text.split_once('='))
+            .map(|(name, value)| (format!("{ATTRIBUTE_PREFIX}{}", name.trim()), value.trim().into()))
+            .collect(),
+        "drain" | "undrain" => {
+            items.map(|id| (format!("{DRAIN_PREFIX}{id}"), (parameter == "drain").into())).collect()
+        }
+        _ => vec![(parameter, value)],
+    }
+}
+
+pub(crate) fn value_of(record: &Record) -> Value {
+    serde_json::from_slice(&record.value).unwrap_or_default()
+}
+
+/// Returns the request that gives a topic or a consumer group the values of these records, which come from one change.
+/// `has_attribute` tells which attributes there are to remove.
+pub(crate) fn request_for(records: &[Arc<Record>], has_attribute: impl Fn(&str) -> bool) -> Option<Request> {
+    let first = records.first()?;
+    let name = first.subject.name.clone();
+    let is_topic = first.subject.kind == SubjectKind::Topic;
+    let noun = if is_topic { "Topic" } else { "Group" };
+    let request = |operation: &str, parameters: Value| {
+        serde_json::from_value(json!({ "operation": operation, "parameters": parameters })).ok()
+    };
+    match first.field.as_str() {
+        "" if is_topic => return Some(DeleteTopic { topic: name, ..DeleteTopic::default() }.into()),
+        "" => return Some(DeleteGroup { group: name, broker: None }.into()),
+        CREATION | FURTHER_CREATION => return request(&format!("Create{noun}"), value_of(first)),
+        field if field.starts_with(MODE_PREFIX) => return request("SetRequestMode", value_of(first)),
+        _ => {}
+    }
+    let mut parameters = json!({ noun.to_lowercase(): name });
+    for record in records {
+        let value = value_of(record);
+        let (list, item) = if let Some(attribute) = record.field.strip_prefix(ATTRIBUTE_PREFIX) {
+            if value == "" && !has_attribute(attribute) {
+                continue;
+            }
+            ("attributes", format!("{attribute}={}", value.as_str()?))
+        } else if let Some(id) = record.field.strip_prefix(DRAIN_PREFIX) {
+            (if value.as_bool()? { "drain" } else { "undrain" }, id.to_owned())
+        } else {
+            parameters[&record.field] = value;
+            continue;
+        };
+        parameters.as_object_mut()?.entry(list).or_insert(json!([])).as_array_mut()?.push(item.into());
+    }
+    request(&format!("Change{noun}"), parameters)
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_api::{ChangeGroup, ChangeTopic, CreateTopic, RequestMode, SetRequestMode};
+
+    use super::*;
+
+    #[test]
+    fn records_give_back_the_values_of_their_request() {
+        let attributes = vec!["retention.ms=5".to_owned(), "message.type=".to_owned()];
+        let requests: [Request; 5] = [
+            ChangeTopic { topic: "T".into(), ordered: Some(false), attributes, ..Default::default() }.into(),
+            CreateTopic { topic: "T".into(), queues: Some(3), ..Default::default() }.into(),
+            ChangeGroup {
+                group: "G".into(),
+                drain: vec!["a".into()],
+                undrain: vec!["b".into()],
+                end_lane: true,
+                ..Default::default()
+            }
+            .into(),
+            SetRequestMode { group: "G".into(), topic: "T".into(), mode: RequestMode::Pop }.into(),
+            DeleteGroup { group: "G".into(), broker: None }.into(),
+        ];
+        let round_trip = |request, has_attributes| {
+            let records = Values::of(request, 1).unwrap().records(1, &Scope::NONE);
+            request_for(&Vec::from_iter(records.into_iter().map(Arc::new)), |_| has_attributes).unwrap()
+        };
+        requests.iter().for_each(|request| assert_eq!(json!(round_trip(request, true)), json!(request)));
+        assert_eq!(round_trip(&requests[0], false).parameters()["attributes"], json!(["retention.ms=5"]));
+    }
+}

@@ -1,0 +1,113 @@
+//! The records about broker groups themselves: since when each belongs to the cluster, and whether it is still in service.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftmq_broker::state::{Record, RecordSet, Scope, SubjectKind};
+
+/// Each writer uses a field of its own, so that the earliest entry stays.
+const ENTRY_PREFIX: &str = "entered/";
+const SERVICE: &str = "service";
+const SIGHTED: &str = "sighted";
+const SEEDED: &str = "seeded";
+
+fn about(broker: &str, version: u64, field: &str, value: &[u8]) -> Record {
+    let subject = SubjectKind::Broker.named(broker);
+    Record { version, subject, field: field.to_owned(), scope: Scope::NONE, value: value.to_vec() }
+}
+
+/// Returns the record from whose version on a broker group gets the changes of the cluster.
+pub(crate) fn entry(broker: &str, version: u64) -> Record {
+    about(broker, version, &format!("{ENTRY_PREFIX}{version}"), &[])
+}
+
+/// The entry that a broker group writes for itself. Its `lineage` stays the same through restores.
+pub(crate) fn own_entry(broker: &str, version: u64, lineage: &[u8]) -> Record {
+    Record { value: lineage.to_vec(), ..entry(broker, version) }
+}
+
+pub(crate) fn entries<'a>(set: &'a RecordSet, broker: &str) -> impl Iterator<Item = &'a Record> + use<'a> {
+    let records = set.of_subject(&SubjectKind::Broker.named(broker)).map(|(_, record)| &**record);
+    records.filter(|record| record.field.starts_with(ENTRY_PREFIX))
+}
+
+pub(crate) fn entered_at(set: &RecordSet, broker: &str) -> Option<u64> {
+    entries(set, broker).map(|record| record.version).min()
+}
+
+/// Returns all broker groups that the cluster has had. One that was given up may still return.
+pub fn names(set: &RecordSet) -> BTreeSet<String> {
+    set.of_kind(SubjectKind::Broker).map(|record| record.subject.name.clone()).collect()
+}
+
+/// Returns the record that ends all records of an earlier broker group with this name.
+pub(crate) fn new_generation(broker: &str, version: u64) -> Record {
+    about(broker, version, "", &[])
+}
+
+/// Returns the version before which the records with this name were meant for an earlier broker group. The layout says so for
+/// one that it adds. One that an operator has founded anew has another lineage.
+pub(crate) fn generation_start(set: &RecordSet, broker: &str) -> u64 {
+    if let Some(record) = set.of_field(&SubjectKind::Broker.named(broker), "").next() {
+        return record.version;
+    }
+    let mut starts = BTreeMap::new();
+    for record in entries(set, broker).filter(|record| !record.value.is_empty()) {
+        let start = starts.entry(&record.value).or_insert(record.version);
+        *start = record.version.min(*start);
+    }
+    starts.values().copied().max().filter(|_| starts.len() > 1).unwrap_or(0)
+}
+
+/// Returns the record which says that a broker group has the definitions that the home had before its entry.
+pub(crate) fn seeded(broker: &str, version: u64, generation: u64) -> Record {
+    about(broker, version, SEEDED, &generation.to_be_bytes())
+}
+
+pub(crate) fn seeded_generation(set: &RecordSet, broker: &str) -> Option<u64> {
+    let record = set
+        .of_field(&SubjectKind::Broker.named(broker), SEEDED)
+        .find(|record| record.version >= generation_start(set, broker))?;
+    Some(u64::from_be_bytes(*record.value.first_chunk()?))
+}
+
+pub(crate) fn service(broker: &str, version: u64, is_in_service: bool) -> Record {
+    about(broker, version, SERVICE, &[is_in_service.into()])
+}
+
+/// Returns the broker groups that have reported since a version, each with false if it was drained or given up.
+pub(crate) fn services(set: &RecordSet, since: u64) -> BTreeMap<String, bool> {
+    let records =
+        set.of_kind(SubjectKind::Broker).filter(|record| record.field == SERVICE && record.version >= since);
+    records.map(|record| (record.subject.name.clone(), record.value == [1])).collect()
+}
+
+/// Returns the record about a listed broker that has given no records. It may be RocketMQ or an earlier release.
+pub(crate) fn sighting(broker: &str, version: u64) -> Record {
+    about(broker, version, SIGHTED, &[])
+}
+
+/// Returns the brokers that were sighted before a version, and have not reported since.
+pub fn without_records(set: &RecordSet, before: u64) -> BTreeSet<String> {
+    let sighted =
+        set.of_kind(SubjectKind::Broker).filter(|record| record.field == SIGHTED && record.version < before);
+    let silent = sighted.filter(|record| set.of_field(&record.subject, SERVICE).next().is_none());
+    silent.map(|record| record.subject.name.clone()).collect()
+}
+
+pub(crate) fn has_others(set: &RecordSet, own: &str) -> bool {
+    set.of_kind(SubjectKind::Broker).any(|record| record.subject.name != own && record.field != SIGHTED)
+}
+
+pub(crate) fn upgrade(home: &str, version: u64) -> Record {
+    Record { subject: SubjectKind::Upgrade.named(home), ..about(home, version, "", &[]) }
+}
+
+/// Returns true if the broker groups with this home use records instead of the journal.
+pub fn is_upgraded(set: &RecordSet, home: &str) -> bool {
+    set.of_subject(&SubjectKind::Upgrade.named(home)).next().is_some()
+}
+
+/// Returns true if all later changes of a broker group's cluster have records.
+pub fn is_seeded(set: &RecordSet, broker: &str) -> bool {
+    seeded_generation(set, broker).is_some()
+}

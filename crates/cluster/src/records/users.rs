@@ -1,0 +1,142 @@
+//! Turns edits of users into records, and records into the users that a broker group should have.
+
+use std::collections::BTreeSet;
+
+use raftmq_access::{AclKey, AddressPattern, Directory, Edit, User, UserField, UserPart};
+use raftmq_broker::state::{Record, Scope, Subject, SubjectKind};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::view::View;
+
+const DECODER_BYTES_MAX: usize = 16 << 20;
+
+/// The broker groups for which a change of users is meant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reach {
+    Cluster(BTreeSet<String>),
+    Own,
+    /// This broker group. Revocations also reach these unregistered ones, because mqadmin cannot tell them.
+    OwnAndUnregistered(BTreeSet<String>),
+}
+
+/// The values that a change sets even if this broker group has them already. Another one may not.
+#[derive(Clone, Debug)]
+pub enum Named {
+    Fields(BTreeSet<UserField>),
+    WholeUsers,
+    /// The edits name all users that are to stay.
+    AllUsers,
+}
+
+#[derive(Clone, Debug)]
+pub struct UserChange {
+    pub reach: Reach,
+    pub named: Named,
+}
+
+pub(crate) fn is_of_users(subject: &Subject) -> bool {
+    matches!(subject.kind, SubjectKind::User | SubjectKind::AllUsers | SubjectKind::TrustedAddresses)
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("a user can be encoded")
+}
+
+fn decode<T: DeserializeOwned>(record: &Record) -> Option<T> {
+    let config = bincode::config::standard().with_limit::<DECODER_BYTES_MAX>();
+    bincode::serde::decode_from_slice(&record.value, config).ok().map(|(value, _)| value)
+}
+
+impl UserChange {
+    /// Returns the records for the edits that `broker` makes to its `users`.
+    pub(crate) fn records(
+        &self,
+        broker: &str,
+        version: u64,
+        users: &Directory,
+        edits: &[Edit],
+    ) -> Vec<Record> {
+        let mut records = Vec::new();
+        let mut add = |subject: Subject, field: String, value: Vec<u8>, revokes: bool| {
+            let scope = match &self.reach {
+                Reach::Cluster(names) => Scope::among(names),
+                _ => Scope::Only(broker.to_owned()),
+            };
+            let record = Record { version, subject, field, scope, value };
+            if revokes
+                && let Reach::OwnAndUnregistered(others) = &self.reach
+                && !others.is_empty()
+            {
+                records.push(Record { scope: Scope::among(others), ..record.clone() });
+            }
+            records.push(record);
+        };
+        for edit in edits {
+            let (name, parts) = match edit {
+                Edit::SetTrustedAddresses(new) => {
+                    let revokes = users.trusted_addresses().iter().any(|old| !new.contains(old));
+                    add(SubjectKind::TrustedAddresses.named(""), String::new(), encode(new), revokes);
+                    continue;
+                }
+                Edit::DeleteUser(name) => (name, vec![UserPart::Whole(None)]),
+                Edit::PutUser(user) => match (users.user(&user.name), &self.named) {
+                    (Some(old), Named::Fields(named)) => (&user.name, user.parts_since(old, named)),
+                    _ => (&user.name, vec![UserPart::Whole(Some(user.clone()))]),
+                },
+            };
+            for part in parts {
+                let revokes = part.revokes(users.user(name).map(AsRef::as_ref));
+                add(SubjectKind::User.named(name), part.name(), encode(&part), revokes);
+            }
+        }
+        // This record is stored last, so that nobody has it without the users that stay.
+        if matches!(self.named, Named::AllUsers) {
+            add(SubjectKind::AllUsers.named(""), String::new(), encode(&UserPart::Whole(None)), true);
+        }
+        records
+    }
+}
+
+impl View<'_> {
+    /// Returns a user with its records applied. A user without records stays as it is, and one with an unreadable record goes.
+    fn desired_user(&self, users: &Directory, name: &str) -> Option<User> {
+        let mut records =
+            [self.of(&SubjectKind::AllUsers.named("")), self.of(&SubjectKind::User.named(name))].concat();
+        records.sort();
+        let mut user = users.user(name).map(|user| User::clone(user));
+        records.iter().for_each(|record| decode(record).unwrap_or(UserPart::Whole(None)).apply(&mut user));
+        user
+    }
+
+    fn desired_addresses(&self) -> Option<Vec<AddressPattern>> {
+        self.of(&SubjectKind::TrustedAddresses.named(""))
+            .last()
+            .map(|record| decode(record).unwrap_or_default())
+    }
+
+    /// Returns the edits that make these subjects equal to their records. [`SubjectKind::AllUsers`] stands for all of them.
+    pub fn edits(&self, users: &Directory, subjects: &BTreeSet<Subject>, key: &AclKey) -> Vec<Edit> {
+        let named = subjects.iter().filter(|subject| subject.kind == SubjectKind::User);
+        let mut names: BTreeSet<_> = named.map(|subject| &subject.name).collect();
+        if subjects.contains(&SubjectKind::AllUsers.named("")) {
+            names.extend(users.users().map(|user| &user.name));
+            names.extend(self.set.of_kind(SubjectKind::User).map(|record| &record.subject.name));
+        }
+        let edits = names.into_iter().filter_map(|name| match self.desired_user(users, name) {
+            Some(user) => (!users.has_equal(&user, key)).then_some(Edit::PutUser(user)),
+            None => Some(Edit::DeleteUser(name.clone())),
+        });
+        let addresses = self.desired_addresses().map(Edit::SetTrustedAddresses);
+        edits.chain(addresses).filter(|edit| users.is_changed_by(edit)).collect()
+    }
+
+    /// Returns the users and the trusted addresses that no record contradicts.
+    pub(crate) fn confirmed(&self, users: &Directory, key: &AclKey) -> Directory {
+        let addresses = self.desired_addresses();
+        users.filtered(
+            |user| self.desired_user(users, &user.name).is_some_and(|desired| users.has_equal(&desired, key)),
+            |address| addresses.as_ref().is_none_or(|desired| desired.contains(address)),
+        )
+    }
+}

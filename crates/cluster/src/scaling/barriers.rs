@@ -1,0 +1,114 @@
+//! Lets orderly consumers pass the barriers of the broker groups that this node leads. This needs no running change, so a
+//! consumer group that is stopped for days holds up only itself.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_api::{Problem, ProblemKind};
+use raftmq_broker::state::{Barrier, Era, Stage};
+use tokio::time::{Instant, sleep};
+
+use crate::brokers::{Brokers, Directory};
+use crate::call::{Call, EraQuery};
+use crate::member::Member;
+
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a round is at least this multiple of the round's duration, up to [`PAUSE_MAX`].
+const PAUSE_FACTOR: u32 = 5;
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A node has a copy of the layout this long after the first change of its cluster has begun, unless there is no layout.
+const FIRST_LAYOUT_MS: u64 = 60_000;
+
+/// Runs until the future is dropped.
+pub(crate) async fn lift_barriers(brokers: &Brokers) {
+    let node = &brokers.node;
+    loop {
+        let began = Instant::now();
+        let mut is_idle = true;
+        for leader in brokers.all_running() {
+            let barriers = leader.state().barriers.all();
+            if (!barriers.is_empty() || leader.state().handover.change().is_some()) && leader.is_leader() {
+                is_idle = false;
+                if let Err(problem) = Box::pin(take_round(brokers, &leader, barriers)).await {
+                    tracing::debug!(%problem, "the barriers that keep messages in order cannot be updated now; this is tried \
+                         again");
+                }
+            }
+        }
+        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(ROUND_INTERVAL, PAUSE_MAX);
+        sleep(if is_idle { node.world.clock.until_next_tick(IDLE_INTERVAL) } else { pause }).await;
+    }
+}
+
+async fn take_round(brokers: &Brokers, leader: &Member, barriers: Vec<Arc<Barrier>>) -> Result<(), Problem> {
+    if leader.state().handover.change().is_some_and(|id| is_abandoned(brokers, leader, id)) {
+        leader.end_handover().await?;
+    }
+    let open = barriers.iter().filter(|barrier| barrier.stage < Stage::Closed);
+    for id in open.map(|barrier| barrier.reshaping.id).collect::<BTreeSet<_>>() {
+        if is_abandoned(brokers, leader, id) {
+            leader.advance_barriers(id, Stage::Closed).await?;
+        }
+    }
+    let mut directory = None;
+    let mut outcome = Ok(());
+    // Before the switch, another broker group may lack the barrier although its old messages are not consumed.
+    for barrier in barriers.iter().filter(|barrier| barrier.stage >= Stage::Switched) {
+        outcome = outcome.and(release(brokers, &mut directory, leader, barrier).await);
+    }
+    outcome
+}
+
+/// Returns true if the change with this id has ended, or was lost in a restore, although the broker group stays.
+fn is_abandoned(brokers: &Brokers, leader: &Member, id: u64) -> bool {
+    let node = &brokers.node;
+    let Some(layout) = node.layout() else {
+        return node.world.clock.now_ms().cast_unsigned() > id + FIRST_LAYOUT_MS;
+    };
+    let is_retired = layout.groups.get(leader.name()).is_some_and(|group| group.is_retired);
+    layout.revision >= id && !layout.runs_job(id) && !is_retired
+}
+
+/// Lets each consumer group consume the first era that it has not consumed on all broker groups.
+async fn release(
+    brokers: &Brokers,
+    directory: &mut Option<Directory>,
+    leader: &Member,
+    barrier: &Barrier,
+) -> Result<(), Problem> {
+    let reshaping = &barrier.reshaping;
+    let query = |readers: &[(String, Era)]| {
+        let of_group = |(group, _): &(String, Era)| EraQuery {
+            topic: reshaping.topic.clone(),
+            id: reshaping.id,
+            group: group.clone(),
+        };
+        Call::Eras(readers.iter().map(of_group).collect())
+    };
+    let lower = |readers: &mut Vec<(String, Era)>, eras: Vec<Era>| {
+        readers.iter_mut().zip(eras).for_each(|((_, era), reported)| *era = reported.min(*era));
+        readers.retain(|(group, era)| barrier.held.get(group).is_some_and(|allowed| allowed < era));
+    };
+    let mut readers: Vec<_> = barrier.held.keys().map(|group| (group.clone(), Era::New)).collect();
+    let own = leader.execute(query(&readers)).await.result?;
+    lower(&mut readers, serde_json::from_value(own).map_err(|error| ProblemKind::Failed.with(error))?);
+    for peer in &reshaping.peers {
+        if readers.is_empty() {
+            break;
+        }
+        let directory = match directory {
+            Some(known) => known,
+            None => directory.insert(brokers.directory(false).await),
+        };
+        let layout = brokers.node.layout();
+        let is_retired =
+            layout.is_some_and(|layout| layout.groups.get(peer).is_some_and(|group| group.is_retired));
+        if !is_retired && (directory.addresses.contains_key(peer) || !directory.is_complete) {
+            let eras = brokers.call(directory, peer, &query(&readers)).await?;
+            lower(&mut readers, eras);
+        }
+    }
+    if readers.is_empty() { Ok(()) } else { leader.release_readers(barrier, readers).await }
+}

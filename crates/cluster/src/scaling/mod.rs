@@ -1,0 +1,24 @@
+//! Grows and shrinks the cluster. The module `layout` has the decisions, and this module carries them out.
+//!
+//! | module | content |
+//! |---|---|
+//! | `home` | reads and stores the layout, and asks the broker groups for their members |
+//! | `operations` | shows the layout, and begins or cancels a change |
+//! | `controller` | takes the steps of the running change, on the node that leads the home |
+//! | `topic_plans`, `jobs`, `shapes` | plan and take the steps that move topics and messages |
+//! | `barriers` | lets orderly consumers go on after such steps |
+//! | `follower` | enters this node in the layout, and keeps this node's copy current |
+
+mod barriers;
+mod controller;
+mod follower;
+mod home;
+mod jobs;
+mod operations;
+mod shapes;
+mod topic_plans;
+
+pub(crate) use barriers::lift_barriers;
+pub(crate) use controller::control;
+pub(crate) use follower::Follower;
+pub use home::Home;
