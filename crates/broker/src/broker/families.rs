@@ -175,17 +175,14 @@ impl<C: Connection> Broker<C> {
 
     /// Returns the filters with which a consumer group takes the retries of a topic, or did until its consumers stopped.
     fn retry_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
+        let is_pulled = |topic: &str| self.offsets.readers.reads(Protocol::Pull, group, topic);
         match self.clients.audience(group, None) {
             Some(audience) if !self.reads_retries(group, &audience) => Vec::new(),
             Some(audience) => {
                 audience.parties.iter().filter_map(|party| party.filter(topic)).cloned().collect()
             }
-            // After a failover, consumers can pull for half a minute before they register their filters.
-            None if self.offsets.readers.reads(Protocol::Pull, group, topic) => {
-                Some(self.gate.own_filters(group, topic))
-                    .filter(|known| !known.is_empty())
-                    .unwrap_or(vec![Filter::All])
-            }
+            // After a failover, consumers can pull for half a minute before they register their filters, which may be new.
+            None if is_pulled(topic) || is_pulled(&retry_topic(group)) => vec![Filter::All],
             None => self.gate.own_filters(group, topic),
         }
     }
