@@ -501,9 +501,11 @@ fn neither_a_restore_nor_a_late_creation_shortens_a_retention() {
     for command in [
         "topic create Short",
         "topic create Long --retention 1h",
+        "topic create Usual --retention 1h",
         "backup backups",
         "topic change Short --retention 1m --yes",
         "topic change Long --retention 2d --yes",
+        "topic change Usual --attribute retention.ms= --yes",
         "settings set retention_hours 1 --yes",
     ] {
         cluster.manage(2, command);
@@ -520,12 +522,12 @@ fn neither_a_restore_nor_a_late_creation_shortens_a_retention() {
     wait_until("the changes", || {
         cluster.manage(1, "settings set max_topics 800 --yes").contains("broker-a, broker-b")
     });
-    let hours = ["Short", "Long"].map(|topic| {
+    let hours = ["Short", "Long", "Usual"].map(|topic| {
         let shown: serde_json::Value =
             serde_json::from_str(&cluster.manage(2, &format!("topic show {topic} --json"))).unwrap();
         shown["configs"][1]["retention_ms"].as_u64().unwrap() / 3_600_000
     });
-    assert_eq!(hours, [72, 48]);
+    assert_eq!(hours, [72, 48, 72]);
 }
 
 #[test]
@@ -541,4 +543,30 @@ fn change_for_the_cluster_respects_the_users_that_only_one_broker_group_has() {
     let broker_b = cluster.address(2, PortKind::Client);
     wait_until("the logins", || broker_code(broker_b, FIRST_ADMIN) == ACCEPTED);
     assert_eq!(broker_code(broker_b, &local), REFUSED);
+}
+
+#[test]
+fn new_rule_for_the_cluster_lifts_no_denial_of_one_broker_group() {
+    let mut cluster = separate_groups();
+    cluster.manage(1, "user set client --deny Topic:Now=Pub --deny Topic:Later=Pub --broker broker-b --yes");
+    cluster.manage(1, "user set client --deny Topic:Now=Sub --yes");
+    wait_until("the exchange", || {
+        cluster.manage(2, "settings set max_topics 800 --yes").contains("broker-a, broker-b")
+    });
+    cluster.stop(2);
+    let address = cluster.address(1, PortKind::Admin);
+    cluster.folder.expect(
+        &format!("user set client --deny Topic:Later=Sub --yes --addr {address}"),
+        7,
+        "broker-b",
+    );
+    cluster.start(2, &["broker-b"], &[2], &[1]);
+    cluster.wait_until_ready(2);
+    wait_until("the changes", || {
+        cluster.manage(1, "settings set max_topics 700 --yes").contains("broker-a, broker-b")
+    });
+    wait_until("all denials", || {
+        let shown = cluster.manage(2, "user show client --broker broker-b --json");
+        shown.contains("deny Topic:Now=Pub,Sub") && shown.contains("deny Topic:Later=Pub,Sub")
+    });
 }

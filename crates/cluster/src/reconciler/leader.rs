@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::apply::{Applier, is_temporary, is_valid};
 use super::exchange::Peers;
+use super::forgotten::missed_records;
 use super::seeding::seed;
 use crate::brokers::Brokers;
 use crate::call::{Call, Cursor, RecordQuery, Recorded};
@@ -123,7 +124,13 @@ impl Reconciler<'_> {
             };
             let pages = peers.fetch(name, query).await;
             let Some(page) = pages.into_iter().max_by_key(|page| page.next.number) else { return };
-            if self.member.recorder().merge(page.records).await.is_err() {
+            let recorder = self.member.recorder();
+            let missed = self.member.restored_ms().map(|restored_ms| {
+                recorder.read(|set| {
+                    missed_records(set, &page.records, recorder.broker, restored_ms.cast_unsigned())
+                })
+            });
+            if recorder.merge(missed.into_iter().flatten().chain(page.records).collect()).await.is_err() {
                 return;
             }
             let mut known = self.memory.peers.lock();

@@ -7,12 +7,14 @@
 //! | `retention` | recognizes the values that would let stored messages expire |
 //! | `leader` | a leader's rounds, and its part in an operator's change |
 //! | `seeding` | gives a new broker group the definitions from before its time |
+//! | `forgotten` | extends a restored home's changes to the broker groups that its backup lacks |
 //! | `changes`, `namesakes` | take an operator's change to all broker groups |
 //! | `idle_lanes` | ends the lanes that no broker group uses |
 
 mod apply;
 mod changes;
 pub(crate) mod exchange;
+mod forgotten;
 mod idle_lanes;
 mod leader;
 mod namesakes;

@@ -13,9 +13,15 @@ use crate::fan_out::FanOut;
 
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The broker groups that have the user, each with true if the request would take its last super user away.
+/// The user on each broker group that has it.
 #[derive(Default)]
-pub(super) struct Namesakes(BTreeMap<String, bool>);
+pub(super) struct Namesakes(BTreeMap<String, Namesake>);
+
+struct Namesake {
+    rules: Vec<String>,
+    /// The request would take the last super user away.
+    is_last: bool,
+}
 
 impl Namesakes {
     pub(super) async fn find(FanOut { brokers, directory, .. }: &FanOut<'_>, request: &Request) -> Self {
@@ -42,18 +48,25 @@ impl Namesakes {
                     .ok()?;
                 all.users.into_iter().filter(is_super).count() == 1
             };
-            Some((broker.to_owned(), is_last))
+            Some((broker.to_owned(), Namesake { rules: user.rules, is_last }))
         };
         let answers = join_all(directory.addresses.keys().map(|broker| timeout(PATIENCE, ask(broker)))).await;
         Self(answers.into_iter().flatten().flatten().collect())
     }
 
     pub(super) fn judging_alone(&self, writer: &str, request: &Request) -> BTreeSet<String> {
-        // Revocations always get records, but only a writer with the user can tell its rules after a new permission.
-        let are_all = matches!(request, Request::PutUser(put) if put.create || !put.allow.is_empty() && !self.0.contains_key(writer));
+        let rules_of_writer = self.0.get(writer).map(|own| &own.rules);
+        // A record has all the writer's rules for a resource, so it would lift the denials that the writer lacks.
+        let differs = |other: &Namesake| match request {
+            Request::PutUser(put) => {
+                let adds_rules = !put.allow.is_empty() || !put.deny.is_empty();
+                put.create || adds_rules && Some(&other.rules) != rules_of_writer
+            }
+            _ => false,
+        };
         self.0
             .iter()
-            .filter(|(name, is_last)| *name != writer && (are_all || **is_last))
+            .filter(|(name, other)| *name != writer && (other.is_last || differs(other)))
             .map(|(name, _)| name.clone())
             .collect()
     }

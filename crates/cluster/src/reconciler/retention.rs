@@ -19,10 +19,12 @@ pub(super) fn may_keep_less(member: &Member, record: &Record) -> bool {
 }
 
 pub(super) fn attribute_keeps_less(member: &Member, topic: &str, attribute: &str, value: &str) -> bool {
-    let new = match (attribute, value.parse::<u64>()) {
-        (RETENTION_MS, _) if value == "-1" => return false,
-        (RETENTION_MS, ms) => ms,
-        (RESERVE_TIME, hours) => hours.map(|hours| hours.saturating_mul(3_600_000)),
+    let in_ms = |hours: &str| hours.parse::<u64>().map(|hours| hours.saturating_mul(3_600_000));
+    let new = match (attribute, value) {
+        (RETENTION_MS, "-1") => return false,
+        (RETENTION_MS | RESERVE_TIME, "") => in_ms(&member.setting("fileReservedTime").unwrap_or_default()),
+        (RETENTION_MS, ms) => ms.parse(),
+        (RESERVE_TIME, hours) => in_ms(hours),
         _ => return false,
     };
     new.ok() < member.retention_ms(topic)

@@ -63,6 +63,10 @@ pub(crate) fn seeded(broker: &str, version: u64, generation: u64) -> Record {
     about(broker, version, SEEDED, &generation.to_be_bytes())
 }
 
+pub(crate) fn is_seeding(record: &Record) -> bool {
+    record.subject.kind == SubjectKind::Broker && record.field == SEEDED
+}
+
 pub(crate) fn seeded_generation(set: &RecordSet, broker: &str) -> Option<u64> {
     let record = set
         .of_field(&SubjectKind::Broker.named(broker), SEEDED)

@@ -100,7 +100,7 @@ impl UserChange {
 
 impl View<'_> {
     /// Returns a user with its records applied. A user without records stays as it is, and one with an unreadable record goes.
-    fn desired_user(&self, users: &Directory, name: &str) -> Option<User> {
+    pub fn desired_user(&self, users: &Directory, name: &str) -> Option<User> {
         let mut records =
             [self.of(&SubjectKind::AllUsers.named("")), self.of(&SubjectKind::User.named(name))].concat();
         records.sort();

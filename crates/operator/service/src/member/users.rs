@@ -9,7 +9,7 @@ use raftmq_access::{
 };
 use raftmq_api::text::name_of;
 use raftmq_api::*;
-use raftmq_cluster::records::{Named, Reach, UserChange};
+use raftmq_cluster::records::{Named, Reach, UserChange, View};
 use raftmq_front::{Lockout, UserChangeError};
 
 use super::local::{LocalMember, matcher, not_found, problem_of};
@@ -89,6 +89,7 @@ impl LocalMember {
     }
 
     pub(super) async fn put_user(&self, put: &PutUser, reach: Reach) -> Result<Vec<String>, Problem> {
+        let overridden = self.with_other_rules(put, &reach);
         let change = UserChange { reach, named: named_by(put) };
         let result = self
             .change_users(lockout_of(put.force), &change, |editor| Ok(vec![edit_user(put, editor)?]))
@@ -99,7 +100,42 @@ impl LocalMember {
         ) {
             self.record_for_others(put, change.reach).await.map_err(problem_of_change)?;
         }
+        if matches!(result, Ok(_) | Err(Problem { kind: ProblemKind::NotFound, .. })) {
+            for (broker, user) in overridden {
+                self.record_rules_for(broker, user, put).await.map_err(problem_of_change)?;
+            }
+        }
         result
+    }
+
+    /// Returns the user of each broker group whose records give it other rules than it has here.
+    fn with_other_rules(&self, put: &PutUser, reach: &Reach) -> Vec<(String, access::User)> {
+        let adds_rules = !(put.create || put.allow.is_empty() && put.deny.is_empty());
+        let (Reach::Cluster(brokers), true) = (reach, adds_rules) else { return Vec::new() };
+        let users = self.state().users.directory();
+        let own_rules = users.user(&put.name).map(|user| &user.rules);
+        let differing = |broker: &String| {
+            let user =
+                self.server.recorder().read(|set| View::new(set, broker).desired_user(&users, &put.name))?;
+            (Some(&user.rules) != own_rules).then(|| (broker.clone(), user))
+        };
+        brokers.iter().filter_map(differing).collect()
+    }
+
+    /// Records what a change makes of another broker group's rules, so that its own denials stay.
+    async fn record_rules_for(
+        &self,
+        broker: String,
+        user: access::User,
+        put: &PutUser,
+    ) -> Result<(), UserChangeError> {
+        let key = &self.server.config().access.as_ref().ok_or(UserChangeError::NoKey)?.key;
+        let mut users = access::Directory::default();
+        users.apply(access::DirectoryChange { base_version: 0, now_ms: 0, edits: vec![Edit::PutUser(user)] });
+        let editor = Editor { directory: &users, key, salt: self.node.world.random.number() };
+        let edits = Vec::from_iter(edit_user(put, &editor));
+        let change = UserChange { reach: Reach::Cluster([broker].into()), named: named_by(put) };
+        Ok(self.server.recorder().record_edits(&change, &users, &edits).await?)
     }
 
     /// Records the change of a user that only other broker groups may have. New permissions are left out, because their
