@@ -144,6 +144,9 @@ class Cluster:
         node.stop()
         run("umount", node.disk)
 
+    def forget_host(self, number: int) -> None:
+        run(self.binary, "init", "--out", self.files, "--remove", address(number))
+
     def load_balancer_files(self) -> None:
         if not self.balancer:
             return

@@ -11,7 +11,16 @@ from deployed.events.event import Event
 from deployed.events.faults import FullDisk, Kill, LoseHost, Outage, Partition
 from deployed.events.groups import LimitRate, Replay, SkipBacklog
 from deployed.events.overlap import During
-from deployed.events.scaling import AddBroker, AddNode, Decommission, Rebalance, Resize, Retire, Spread
+from deployed.events.scaling import (
+    AddBroker,
+    AddNode,
+    Decommission,
+    Rebalance,
+    ReplaceHost,
+    Resize,
+    Retire,
+    Spread,
+)
 from deployed.shop import ORDERS, PARCELS
 
 CLIENTS_PER_RUN = 3
@@ -155,6 +164,14 @@ SCENARIOS = {
             shares_machine=True,
         ),
         Plan("scaling", [JAVA_REMOTING, JAVA_GRPC], [*GROWTH, *SHRINKAGE], nodes=3, brokers=1),
+        Plan(
+            "replacement",
+            [JAVA_REMOTING, JAVA_GRPC],
+            [ReplaceHost(1), ReplaceHost(2), ReplaceHost(3), AddNode(), AddBroker()],
+            has_balancer=True,
+            nodes=3,
+            brokers=2,
+        ),
         Plan(
             "deployments",
             [JAVA_REMOTING, JAVA_GRPC, GO_GRPC, PYTHON_GRPC],

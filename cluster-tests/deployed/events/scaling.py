@@ -24,6 +24,15 @@ RELOAD_SECONDS = 6
 ROUND_OF_QUEUES = 8
 
 
+def reload_balancer(stage: Stage) -> None:
+    if stage.cluster.balancer:
+        reload = Fault(FaultKind.RELOAD, [])
+        stage.history.faults.append(reload)
+        stage.cluster.load_balancer_files()
+        time.sleep(RELOAD_SECONDS)
+        reload.end()
+
+
 @dataclass(frozen=True)
 class Resize(Event):
     topic: str
@@ -68,12 +77,7 @@ class AddNode(Event):
 
     def run(self, stage: Stage) -> None:
         add_node(stage.operator)
-        if stage.cluster.balancer:
-            reload = Fault(FaultKind.RELOAD, [])
-            stage.history.faults.append(reload)
-            stage.cluster.load_balancer_files()
-            time.sleep(RELOAD_SECONDS)
-            reload.end()
+        reload_balancer(stage)
 
 
 @dataclass(frozen=True)
@@ -103,6 +107,22 @@ class Decommission(Event):
         stage.cluster.remove_node(self.node)
         stage.operator.record_layout()
         check_layout(stage.operator)
+
+
+@dataclass(frozen=True)
+class ReplaceHost(Event):
+    """A new host takes the place of an old one, which also leaves the files of `init` and the balancer."""
+
+    node: int
+
+    SECONDS = 70
+
+    def run(self, stage: Stage) -> None:
+        AddNode().run(stage)
+        Decommission(self.node).run(stage)
+        stage.cluster.forget_host(self.node)
+        reload_balancer(stage)
+        check_logins(stage.operator)
 
 
 @dataclass(frozen=True)
