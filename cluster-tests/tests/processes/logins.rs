@@ -567,6 +567,8 @@ fn new_rule_for_the_cluster_lifts_no_denial_of_one_broker_group() {
     });
     wait_until("all denials", || {
         let shown = cluster.manage(2, "user show client --broker broker-b --json");
-        shown.contains("deny Topic:Now=Pub,Sub") && shown.contains("deny Topic:Later=Pub,Sub")
+        ["Now=Pub", "Now=Sub", "Later=Pub", "Later=Sub"]
+            .iter()
+            .all(|rule| shown.contains(&format!("deny Topic:{rule}")))
     });
 }
