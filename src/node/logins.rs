@@ -219,7 +219,8 @@ impl MemberLogins<'_> {
         }
         self.stored.clone_from(&records);
         let world = self.member.process().world();
-        let (disk, path) = (world.disk.clone(), self.path.clone());
+        let disk = world.disk.clone();
+        let path = self.path.clone();
         let store = move || {
             if records.is_empty() { disk.remove(&path) } else { checked_file::write(&*disk, &path, &records) }
         };

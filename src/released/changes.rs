@@ -146,7 +146,8 @@ pub(super) async fn end_transaction(here: Here, offset: InPath<u64>, body: Body<
 /// The name and the value are in RocketMQ's notation, which the broker reads but the operation does not.
 pub(super) async fn change_setting((member, _): Here, body: Body<SettingBody>) -> Answer {
     let Json(SettingBody { name, value }) = body.map_err(bad_request)?;
-    let (server, changes) = (running(&member)?.server, [(&*name, &*value)]);
+    let server = running(&member)?.server;
+    let changes = [(&*name, &*value)];
     match server.change_settings(&changes).await {
         Ok(()) => {
             server.recorder().note_settings(&changes).await;

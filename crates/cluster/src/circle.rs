@@ -26,6 +26,11 @@ impl Circle {
         Self { home, followers, is_scaled: layout.is_some(), has_others }
     }
 
+    /// Returns true if other broker groups can serve while the home is down.
+    pub(crate) fn can_outlive_home(&self) -> bool {
+        self.is_scaled && self.has_others
+    }
+
     pub(crate) fn all(&self) -> impl Iterator<Item = &str> {
         self.followers.iter().chain([&self.home]).map(String::as_str)
     }

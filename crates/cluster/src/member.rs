@@ -16,9 +16,9 @@ use raftmq_remoting::Command;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::call::{Answer, Call};
+use crate::call::{Answer, Call, MemberReport};
 use crate::layout::Layout;
-use crate::records::{Reach, Recorder};
+use crate::records::{Reach, Recorder, roster};
 
 pub type Outcome<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 
@@ -33,6 +33,7 @@ pub trait MemberPort: Send + Sync {
     fn name(&self) -> &str;
     fn advertised_address(&self) -> &str;
     fn replica(&self) -> &Arc<Replica>;
+    fn report(&self) -> MemberReport;
     fn pace(&self) -> &Pace;
     fn unused_lanes(&self) -> &UnusedLanes;
     fn key(&self) -> Option<&AclKey>;
@@ -115,6 +116,11 @@ impl Member {
 
     pub(crate) fn records<T>(&self, read: impl FnOnce(&RecordSet) -> T) -> T {
         self.recorder().read(read)
+    }
+
+    /// Returns true if the records name another broker group.
+    pub(crate) fn knows_others(&self) -> bool {
+        self.records(|set| roster::has_others(set, self.name()))
     }
 
     pub(crate) fn can_follow_journal(&self) -> bool {

@@ -102,7 +102,8 @@ impl Run {
     fn insist(&mut self, request: &str, body: &Value, is_expected: impl Fn(&str) -> bool) {
         let mut answer = None;
         for _ in 0..REQUEST_TIMEOUT.as_secs() {
-            let (line, body) = (request.replacen(' ', " /api/v1", 1), body.clone());
+            let line = request.replacen(' ', " /api/v1", 1);
+            let body = body.clone();
             let ask = |world| async move { SITES[0].http(&world, &line, &body).await };
             answer = self.cluster.run_to_completion(REQUEST_TIMEOUT, ask).flatten();
             if answer.as_ref().is_some_and(|(status, text)| *status == 200 && is_expected(text)) {
@@ -195,7 +196,8 @@ impl Run {
 
     fn make_change(&mut self, victim: usize, is_down: bool) {
         self.operations += 1;
-        let (value, guests) = (self.operations + 1, self.secrets.len() as u64);
+        let value = self.operations + 1;
+        let guests = self.secrets.len() as u64;
         let known = Item::Guest(self.random.below(guests.max(1)));
         let entrances = [
             Entrance::Cluster,

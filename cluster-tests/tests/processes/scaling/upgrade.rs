@@ -51,7 +51,8 @@ fn scaled_cluster_upgrades_and_rolls_back_during_a_change() {
         cluster.succeed(1, command);
     }
     let (running, traffic) = start_traffic(&cluster, &kept);
-    let (broker_a, broker_b) = (cluster.client_address(1, 10_911), cluster.client_address(4, 10_921));
+    let broker_a = cluster.client_address(1, 10_911);
+    let broker_b = cluster.client_address(4, 10_921);
     let revoke_while_broker_b_is_down = |cluster: &mut Cluster, number: usize| {
         cluster.kill(4);
         wait_until("the removal", || {

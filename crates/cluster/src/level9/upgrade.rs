@@ -17,7 +17,8 @@ use crate::records::{Reach, roster, unavailable};
 /// have reached the end of the journal.
 pub(crate) async fn end_journal(brokers: &Brokers, leader: &Member) -> Result<bool, Problem> {
     let circle = Circle::of(&brokers.node);
-    let (recorder, journal) = (leader.recorder(), &leader.state().journal);
+    let recorder = leader.recorder();
+    let journal = &leader.state().journal;
     if leader.records(|set| roster::is_upgraded(set, &circle.home)) {
         return Ok(true);
     }

@@ -13,10 +13,9 @@ use crate::circle::Circle;
 use crate::reconciler::exchange::{Page, Peers, concerns_logins};
 use crate::records::{View, roster};
 
-/// Returns true if other broker groups can serve while the home is down, so that a member which was away needs a witness.
+/// Returns true if a member that was away needs a witness.
 pub fn needs_witness(brokers: &Brokers) -> bool {
-    let circle = Circle::of(&brokers.node);
-    circle.is_scaled && circle.has_others
+    Circle::of(&brokers.node).can_outlive_home()
 }
 
 pub fn is_home(brokers: &Brokers, broker: &str) -> bool {

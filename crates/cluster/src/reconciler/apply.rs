@@ -54,7 +54,8 @@ pub(super) fn is_valid(result: &Result<Value, Problem>) -> bool {
 fn pending_changes(member: &Member) -> (BTreeMap<ChangeId, Batch>, Vec<u64>) {
     member.state().records.read(|stored| {
         let view = View::new(&stored.set, member.name());
-        let (mut batches, mut idle) = (BTreeMap::<_, Batch>::new(), Vec::new());
+        let mut batches = BTreeMap::<_, Batch>::new();
+        let mut idle = Vec::new();
         for number in &stored.pending {
             let record = stored.set.get(*number).filter(|record| {
                 !matches!(record.subject.kind, SubjectKind::Broker | SubjectKind::Upgrade)

@@ -58,7 +58,7 @@ pub async fn act_everywhere(
     let listed = directory.select(None)?;
     let circle = Circle::of(&brokers.node);
     let own = brokers.running(&circle.home).filter(|_| listed.len() == 1 && !circle.has_others);
-    let is_alone = own.is_some_and(|own| !own.records(|set| roster::has_others(set, own.name())));
+    let is_alone = own.is_some_and(|own| !own.knows_others());
     if !changes_users(request) && (is_alone || Values::of_any(request, 0, &*brokers.node.settings).is_none())
     {
         return fan_out.execute(None, plain).await;
@@ -111,7 +111,7 @@ async fn find_writer(
     request: &Request,
 ) -> Result<Option<(String, Recorded)>, Problem> {
     let home = circle.home.as_str();
-    let needs_home = circle.is_scaled && circle.has_others;
+    let needs_home = circle.can_outlive_home();
     let others = fan_out.directory.select(None)?.into_iter();
     let others = others.filter(|name| *name != home && (!needs_home || is_revocation(request)));
     let namesakes = Namesakes::find(fan_out, request).await;

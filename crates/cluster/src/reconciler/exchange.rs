@@ -17,11 +17,11 @@ use crate::brokers::{Brokers, Directory};
 use crate::call::{Call, Cursor, RecordQuery, SignedPage};
 use crate::circle::Circle;
 use crate::member::Member;
+use crate::records::encoding::{decode, encode};
 use crate::records::roster;
 
 const PATIENCE: Duration = Duration::from_secs(1);
 const PAGE_BYTES_MAX: usize = 256 * 1024;
-const DECODER_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Page {
@@ -51,7 +51,8 @@ pub fn page_of(member: &Member, query: &RecordQuery) -> Result<SignedPage, Probl
         let set = &stored.set;
         let mut next =
             Cursor { group_id, number: if query.digest == set.digest() { set.last_number() } else { after } };
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for (number, record) in set.after(next.number) {
             if bytes >= PAGE_BYTES_MAX {
                 break;
@@ -74,8 +75,7 @@ pub fn page_of(member: &Member, query: &RecordQuery) -> Result<SignedPage, Probl
             applied_version: pending.min().unwrap_or(set.highest_version()),
         }
     });
-    let bytes = bincode::serde::encode_to_vec(&page, bincode::config::standard());
-    let content = STANDARD.encode(bytes.map_err(|error| ProblemKind::Failed.with(error))?);
+    let content = STANDARD.encode(encode(&page));
     Ok(SignedPage { signature: member.key().map(|key| key.sign_answer(&content)), content })
 }
 
@@ -169,9 +169,7 @@ impl<'a> Peers<'a> {
         {
             return None;
         }
-        let config = bincode::config::standard().with_limit::<DECODER_BYTES_MAX>();
-        let (page, _): (Page, _) =
-            bincode::serde::decode_from_slice(&STANDARD.decode(content).ok()?, config).ok()?;
+        let page: Page = decode(&STANDARD.decode(content).ok()?)?;
         let is_copy = page.next.group_id.parse().is_ok_and(GroupId::is_copy);
         (page.broker == broker && (!is_copy || self.circle.contains(broker))).then_some(page)
     }

@@ -11,12 +11,10 @@ use crate::call::Call;
 use crate::circle::Circle;
 use crate::fan_out::FanOut;
 use crate::member::Member;
-use crate::records::roster;
 
 /// A broker group without a leader keeps all lanes, because it may have their consumers.
 pub(crate) async fn end_idle_lanes(brokers: &Brokers, leader: &Member) -> Result<(), Problem> {
-    let has_others =
-        Circle::of(&brokers.node).has_others || leader.records(|set| roster::has_others(set, leader.name()));
+    let has_others = Circle::of(&brokers.node).has_others || leader.knows_others();
     leader.unused_lanes().set_other_groups(has_others);
     let mut idle = leader.unused_lanes().all();
     idle.retain(|_, disuse| *disuse == Disuse::Idle);

@@ -76,7 +76,7 @@ impl Reconciler<'_> {
         if !member.recorder().is_enabled() {
             return self.finish_upgrade_if_restored().await;
         }
-        let is_alone = !member.records(|set| roster::has_others(set, member.name()))
+        let is_alone = !member.knows_others()
             && !Circle::of(&brokers.node).has_others
             && (member.restored_ms().is_none() || member.is_copy());
         let searches = memory.searched_at.lock().is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL);
@@ -147,7 +147,8 @@ impl Reconciler<'_> {
     /// Enters this broker group in the roster, and tells the others at once if its service begins or ends.
     async fn report_service(&self, peers: &Peers<'_>) -> Result<(), Problem> {
         let member = self.member;
-        let (name, recorder) = (member.name(), member.recorder());
+        let name = member.name();
+        let recorder = member.recorder();
         let is_in_service = !member.is_drained();
         let since = member.restored_ms().map_or(0, i64::cast_unsigned);
         if member.records(|set| roster::services(set, since).get(name) == Some(&is_in_service)) {
@@ -387,7 +388,7 @@ impl Reconciler<'_> {
     pub(crate) async fn act_alone(&self, request: Request) -> Result<Value, Problem> {
         let recorder = self.member.recorder();
         let values = Values::of_any(&request, recorder.now_ms(), &*self.brokers.node.settings);
-        if values.is_none() || !recorder.read(|set| roster::has_others(set, recorder.broker)) {
+        if values.is_none() || !self.member.knows_others() {
             return self.member.act(request, Reach::Own).await;
         }
         let _turn = self.memory.turn.lock().await;

@@ -8,7 +8,8 @@ use crate::records::definitions::{ATTRIBUTE_PREFIX, value_of};
 
 pub(super) fn may_keep_less(member: &Member, record: &Record) -> bool {
     let value = value_of(record);
-    let (name, value) = (record.subject.name.as_str(), value.as_str().unwrap_or_default());
+    let name = record.subject.name.as_str();
+    let value = value.as_str().unwrap_or_default();
     match (record.subject.kind, record.field.strip_prefix(ATTRIBUTE_PREFIX)) {
         (SubjectKind::Setting, _) => {
             setting_keeps_less(name, &member.setting(name).unwrap_or_default(), value)

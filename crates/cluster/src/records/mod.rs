@@ -6,9 +6,11 @@
 //! | `view` | the records that hold for one broker group |
 //! | `users` | users as records, and the users that records ask for |
 //! | `definitions` | settings, topics and consumer groups as records |
+//! | `encoding` | the binary form of users and of pages |
 //! | `recorder`, `overrides` | store records in a leader's log |
 
 pub(crate) mod definitions;
+pub(crate) mod encoding;
 mod overrides;
 mod recorder;
 pub mod roster;

@@ -4,12 +4,9 @@ use std::collections::BTreeSet;
 
 use raftmq_access::{AclKey, AddressPattern, Directory, Edit, User, UserField, UserPart};
 use raftmq_broker::state::{Record, Scope, Subject, SubjectKind};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
+use super::encoding::{decode, encode};
 use super::view::View;
-
-const DECODER_BYTES_MAX: usize = 16 << 20;
 
 /// The broker groups for which a change of users is meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,15 +34,6 @@ pub struct UserChange {
 
 pub(crate) fn is_of_users(subject: &Subject) -> bool {
     matches!(subject.kind, SubjectKind::User | SubjectKind::AllUsers | SubjectKind::TrustedAddresses)
-}
-
-fn encode(value: &impl Serialize) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("a user can be encoded")
-}
-
-fn decode<T: DeserializeOwned>(record: &Record) -> Option<T> {
-    let config = bincode::config::standard().with_limit::<DECODER_BYTES_MAX>();
-    bincode::serde::decode_from_slice(&record.value, config).ok().map(|(value, _)| value)
 }
 
 impl UserChange {
@@ -105,14 +93,16 @@ impl View<'_> {
             [self.of(&SubjectKind::AllUsers.named("")), self.of(&SubjectKind::User.named(name))].concat();
         records.sort();
         let mut user = users.user(name).map(|user| User::clone(user));
-        records.iter().for_each(|record| decode(record).unwrap_or(UserPart::Whole(None)).apply(&mut user));
+        records
+            .iter()
+            .for_each(|record| decode(&record.value).unwrap_or(UserPart::Whole(None)).apply(&mut user));
         user
     }
 
     fn desired_addresses(&self) -> Option<Vec<AddressPattern>> {
         self.of(&SubjectKind::TrustedAddresses.named(""))
             .last()
-            .map(|record| decode(record).unwrap_or_default())
+            .map(|record| decode(&record.value).unwrap_or_default())
     }
 
     /// Returns the edits that make these subjects equal to their records. [`SubjectKind::AllUsers`] stands for all of them.

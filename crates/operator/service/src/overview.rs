@@ -52,9 +52,7 @@ impl Reports {
                 member.address,
             )
         };
-        let own =
-            join_all(fan_out.brokers.running(name).map(|member| member.execute(Call::Report))).await.pop();
-        let own = own.and_then(|answer| serde_json::from_value(answer.result.ok()?).ok()).map(Arc::new);
+        let own = fan_out.brokers.running(name).map(|member| Arc::new(member.report()));
         let mut all = BrokerReports { name: name.to_owned(), reports: Vec::from_iter(own), late: Vec::new() };
         for (polled, address) in
             join_all(fan_out.brokers.other_members(&fan_out.directory, name).into_iter().map(ask)).await

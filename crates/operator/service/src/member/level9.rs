@@ -242,7 +242,7 @@ impl LocalMember {
                 is_original && !self.is_used_since(&SubjectKind::Topic.named(&old.topic), changed_ms)
             }
             Request::DeleteGroup(old) => {
-                is_original && self.broker().clients().consumer_clients(&old.group).is_empty()
+                is_original && !self.is_used_since(&SubjectKind::Group.named(&old.group), changed_ms)
             }
             Request::ChangeSetting(change) => {
                 let converted = self.node.settings.to_rocketmq(&change.key, &change.value);

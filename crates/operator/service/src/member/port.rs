@@ -10,7 +10,7 @@ use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::metadata::{UnusedLanes, perm};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::state::{Barrier, Era, Stage, Subject};
-use raftmq_cluster::call::{Answer, Call};
+use raftmq_cluster::call::{Answer, Call, MemberReport};
 use raftmq_cluster::layout::Layout;
 use raftmq_cluster::records::Reach;
 use raftmq_cluster::{Member, MemberPort, Outcome};
@@ -43,6 +43,10 @@ impl MemberPort for LocalMember {
 
     fn replica(&self) -> &Arc<Replica> {
         self.broker().replica()
+    }
+
+    fn report(&self) -> MemberReport {
+        Self::report(self)
     }
 
     fn pace(&self) -> &Pace {

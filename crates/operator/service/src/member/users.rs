@@ -110,8 +110,10 @@ impl LocalMember {
 
     /// Returns the user of each broker group whose records give it other rules than it has here.
     fn with_other_rules(&self, put: &PutUser, reach: &Reach) -> Vec<(String, access::User)> {
-        let adds_rules = !(put.create || put.allow.is_empty() && put.deny.is_empty());
-        let (Reach::Cluster(brokers), true) = (reach, adds_rules) else { return Vec::new() };
+        let Reach::Cluster(brokers) = reach else { return Vec::new() };
+        if put.create || put.allow.is_empty() && put.deny.is_empty() {
+            return Vec::new();
+        }
         let users = self.state().users.directory();
         let own_rules = users.user(&put.name).map(|user| &user.rules);
         let differing = |broker: &String| {
