@@ -134,13 +134,17 @@ impl<C: Connection> Broker<C> {
         Some(last.map_or(owner, |(_, member)| member).to_owned())
     }
 
-    /// Returns true if a consumer group has deferred messages, and neither it nor a member of its family would take any of them.
-    /// May block on the disk.
+    /// Returns true if a consumer group has deferred messages, and neither its running consumers nor a member of its family would
+    /// take any of them. May block on the disk.
     pub fn has_only_unmatched_deferred(&self, group: &str) -> bool {
         let state = self.replica.state();
         let settings = state.groups.get(group);
         let ended = settings.as_ref().and_then(|own| own.lane()).filter(|lane| lane.has_ended);
         let first = ended.map_or(group, |lane| lane.base);
+        // After a failover, consumers take half a minute to register their filters, which may be newer than those in the log.
+        if self.clients.member_count(first) == 0 {
+            return false;
+        }
         let family = state.lanes.family_of(first);
         let mut filters: BTreeMap<(&str, String), Vec<Filter>> = BTreeMap::new();
         let mut has_unmatched = false;
@@ -175,15 +179,15 @@ impl<C: Connection> Broker<C> {
 
     /// Returns the filters with which a consumer group takes the retries of a topic, or did until its consumers stopped.
     fn retry_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
-        let is_pulled = |topic: &str| self.offsets.readers.reads(Protocol::Pull, group, topic);
-        match self.clients.audience(group, None) {
-            Some(audience) if !self.reads_retries(group, &audience) => Vec::new(),
+        let filters = match self.clients.audience(group, None) {
+            Some(audience) if !self.reads_retries(group, &audience) => return Vec::new(),
             Some(audience) => {
                 audience.parties.iter().filter_map(|party| party.filter(topic)).cloned().collect()
             }
-            // After a failover, consumers can pull for half a minute before they register their filters, which may be new.
-            None if is_pulled(topic) || is_pulled(&retry_topic(group)) => vec![Filter::All],
             None => self.gate.own_filters(group, topic),
-        }
+        };
+        let has_unknown_reader =
+            filters.is_empty() && self.offsets.readers.reads(Protocol::Pull, group, topic);
+        if has_unknown_reader { vec![Filter::All] } else { filters }
     }
 }

@@ -248,7 +248,7 @@ pub struct GroupSummary {
     /// The part of the lag that waits for a consumer whose subscription matches it.
     #[serde(default)]
     pub deferred: u64,
-    /// False if there are deferred messages and no consumer would take any of them.
+    /// False if there are deferred messages and running consumers, and no consumer would take any of these messages.
     #[serde(default)]
     pub is_deferred_matched: bool,
     #[serde(default)]
