@@ -104,3 +104,38 @@ fn scaled_cluster_upgrades_and_rolls_back_during_a_change() {
         overview.contains("max_topics") && overview.contains("does not have these users: local.")
     });
 }
+
+#[test]
+#[ignore = "needs a released binary: run scripts/check/upgrade"]
+fn backup_from_before_the_upgrade_gets_the_users_that_were_changed_since() {
+    let mut cluster = Cluster { binary: Some(released_binary().unwrap()), ..Cluster::with_access_control() };
+    cluster.start(&FOUNDERS);
+    let token = |cluster: &Cluster, command: &str| {
+        let output = cluster.succeed(1, command);
+        output.lines().find(|line| line.contains(':') && !line.contains(' ')).unwrap().to_owned()
+    };
+    let [kept, widened, replaced, removed] = ["kept", "widened", "renewed", "removed"]
+        .map(|name| token(&cluster, &format!("user add {name} --role own")));
+    cluster.start(&[4]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    cluster.succeed(4, "backup backups --broker broker-b");
+    cluster.binary = None;
+    for node in 1..=4 {
+        stop(cluster.processes.remove(&node).unwrap());
+        cluster.start(&[node]);
+    }
+    wait_until("the end of the upgrade", || cluster.run(1, "cluster finish-upgrade --yes").0 == 0);
+    cluster.succeed(1, "user set widened --allow Topic:Orders=Pub --yes");
+    cluster.succeed(1, "user remove removed --yes");
+    let renewed = token(&cluster, "user set renewed --new-secret --yes");
+
+    cluster.kill(4);
+    fs::remove_dir_all(cluster.folder.path("n4/groups/broker-b")).unwrap();
+    cluster.folder.expect("restore backups --dir n4/groups/broker-b --id 4 --broker broker-b", 0, "");
+    cluster.start(&[4]);
+    let is_accepted = |token: &String| broker_code(cluster.client_address(4, 10_921), token) == ACCEPTED;
+    wait_until("the logins", || {
+        assert!(!is_accepted(&replaced) && !is_accepted(&removed));
+        [&kept, &widened, &renewed].into_iter().all(is_accepted)
+    });
+}
