@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::AddressPattern;
 use crate::directory::User;
+use crate::editor::Editor;
 use crate::key::SealedSecret;
 use crate::rule::{ResourcePattern, Rule};
 
@@ -32,7 +33,12 @@ pub enum UserPart {
     Addresses(Vec<AddressPattern>),
     RequestRate(u64),
     ByteRate(u64),
+    /// Replaces all rules for a resource.
     Rules(ResourcePattern, Vec<Rule>),
+    /// Removes the permissions for a resource, and keeps its denials.
+    NoPermissions(ResourcePattern),
+    /// Replaces the permissions for a resource. A broker group keeps its own denials of the actions that these rules do not name.
+    AddedRules(ResourcePattern, Vec<Rule>),
 }
 
 impl User {
@@ -56,6 +62,13 @@ impl User {
         }
     }
 
+    /// Returns the user with these parts applied. A part that would remove it is ignored.
+    pub fn with_parts(&self, parts: &[UserPart]) -> Self {
+        let mut user = Some(self.clone());
+        parts.iter().for_each(|part| part.clone().apply(&mut user));
+        user.unwrap_or_else(|| self.clone())
+    }
+
     /// Returns the parts that differ from those of `old`, and the `named` ones.
     pub fn parts_since(&self, old: &Self, named: &BTreeSet<UserField>) -> Vec<UserPart> {
         use UserField::{Addresses, ByteRate, Enabled, RequestRate, Rules, Secret, Super};
@@ -68,7 +81,7 @@ impl User {
 }
 
 impl UserPart {
-    /// Returns the name under which the part is stored.
+    /// Returns the name under which the part is stored. The parts of one change are applied in the order of their names.
     pub fn name(&self) -> String {
         match self {
             Self::Whole(_) => "",
@@ -79,6 +92,11 @@ impl UserPart {
             Self::RequestRate(_) => "request rate",
             Self::ByteRate(_) => "byte rate",
             Self::Rules(resource, _) => return format!("rules/{resource}"),
+            Self::NoPermissions(resource) => return format!("rules/{resource} "),
+            Self::AddedRules(resource, rules) => {
+                let named = rules.iter().flat_map(|rule| rule.actions.names()).collect::<BTreeSet<_>>();
+                return format!("rules/{resource} {}", Vec::from_iter(named).join(","));
+            }
         }
         .to_owned()
     }
@@ -87,6 +105,9 @@ impl UserPart {
     pub fn apply(self, user: &mut Option<User>) {
         match (self, user) {
             (Self::Whole(whole), user) => *user = whole,
+            (Self::AddedRules(_, rules), user) => {
+                *user = user.take().map(|old| Editor::with_rules(old, rules))
+            }
             (_, None) => {}
             (Self::Secret(secret), Some(user)) => user.secret = secret,
             (Self::Super(is_super), Some(user)) => user.is_super = is_super,
@@ -98,6 +119,9 @@ impl UserPart {
                 user.rules.remove(|rule| rule.resource == resource);
                 user.rules.put(rules);
             }
+            (Self::NoPermissions(resource), Some(user)) => {
+                user.rules.remove(|rule| rule.allows && rule.resource == resource);
+            }
         }
     }
 
@@ -105,7 +129,7 @@ impl UserPart {
     pub fn revokes(&self, old: Option<&User>) -> bool {
         match (self, old) {
             (Self::Whole(new), _) => new.is_none() || old.is_some(),
-            (Self::Secret(_), _) => true,
+            (Self::Secret(_) | Self::NoPermissions(_) | Self::AddedRules(..), _) => true,
             (Self::Super(is_granted) | Self::Enabled(is_granted), _) => !is_granted,
             (Self::RequestRate(_) | Self::ByteRate(_), _) | (_, None) => false,
             (Self::Addresses(new), Some(old)) => {
@@ -121,6 +145,45 @@ impl UserPart {
                 };
                 old.iter().any(|rule| rule.allows && !is_in(rule, new))
                     || new.iter().any(|rule| !rule.allows && !is_in(rule, old))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{AclKey, Actions, Directory, UserUpdate};
+
+    #[test]
+    fn newest_part_of_each_name_gives_the_same_rules_however_often_it_is_applied() {
+        let topic = ResourcePattern::parse("Topic:T").unwrap();
+        let rule = |actions: &str, allows| Rule {
+            allows,
+            ..Rule::allowing(topic.clone(), Actions::parse(actions.split(',')).unwrap())
+        };
+        let mut parts =
+            vec![UserPart::Rules(topic.clone(), Vec::new()), UserPart::NoPermissions(topic.clone())];
+        for actions in ["Pub", "Sub", "Pub,Sub", "All"] {
+            parts.extend(
+                [true, false].map(|allows| UserPart::AddedRules(topic.clone(), vec![rule(actions, allows)])),
+            );
+        }
+        let key = AclKey::new(&[b'k'; 16]).unwrap();
+        let values = UserUpdate { secret: Some("secret"), ..UserUpdate::default() };
+        let blank =
+            Editor { directory: &Directory::default(), key: &key, salt: 0 }.updated_or_new("ann", values);
+        let first = Editor::with_rules(blank.unwrap(), vec![rule("Get,Sub", false)]);
+        for digits in 0..parts.len().pow(4) {
+            let changes = [0, 1, 2, 3].map(|at| parts[digits / parts.len().pow(at) % parts.len()].clone());
+            let mut stored: Vec<UserPart> = Vec::new();
+            for part in &changes {
+                stored.retain(|older| older.name() != part.name());
+                stored.push(part.clone());
+            }
+            for seen in 0..=changes.len() {
+                let caught_up = first.with_parts(&changes[..seen]).with_parts(&stored);
+                assert_eq!(caught_up, first.with_parts(&changes), "{seen} of {changes:?}");
             }
         }
     }

@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn recorded(writer: &str, version: u64, reach: Reach, edit: &Edit) -> Vec<Record> {
-        let change = UserChange { reach, named: Named::Fields([].into()) };
+        let change = UserChange { reach, named: Named::Fields([].into(), Vec::new()) };
         change.records(writer, version, &users("ann bob", 1), std::slice::from_ref(edit))
     }
 

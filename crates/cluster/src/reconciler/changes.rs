@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::apply::{is_temporary, is_valid};
 use super::exchange::Peers;
-use super::namesakes::Namesakes;
+use super::namesakes::judging_alone;
 use crate::call::{Call, Recorded};
 use crate::circle::Circle;
 use crate::fan_out::FanOut;
@@ -114,14 +114,14 @@ async fn find_writer(
     let needs_home = circle.can_outlive_home();
     let others = fan_out.directory.select(None)?.into_iter();
     let others = others.filter(|name| *name != home && (!needs_home || is_revocation(request)));
-    let namesakes = Namesakes::find(fan_out, request).await;
+    let namesakes = judging_alone(fan_out, request).await;
     let mut failures = Vec::new();
     for writer in Vec::from_iter([home].into_iter().chain(others)) {
         let listed = fan_out.directory.addresses.keys().cloned().collect();
         let call = Call::Record {
             request: Box::new(request.clone()),
             listed,
-            except: namesakes.judging_alone(writer, request),
+            except: namesakes.iter().filter(|name| *name != writer).cloned().collect(),
         };
         match call_if_known(fan_out, writer, &call).await {
             Ok(recorded) => return Ok(recorded.map(|recorded| (writer.to_owned(), recorded))),

@@ -20,7 +20,8 @@ pub enum Reach {
 /// The values that a change sets even if this broker group has them already. Another one may not.
 #[derive(Clone, Debug)]
 pub enum Named {
-    Fields(BTreeSet<UserField>),
+    /// These fields, and the parts by which the user's rules have changed.
+    Fields(BTreeSet<UserField>, Vec<UserPart>),
     WholeUsers,
     /// The edits name all users that are to stay.
     AllUsers,
@@ -69,7 +70,10 @@ impl UserChange {
                 }
                 Edit::DeleteUser(name) => (name, vec![UserPart::Whole(None)]),
                 Edit::PutUser(user) => match (users.user(&user.name), &self.named) {
-                    (Some(old), Named::Fields(named)) => (&user.name, user.parts_since(old, named)),
+                    (Some(old), Named::Fields(named, rules)) => (
+                        &user.name,
+                        [rules.clone(), user.parts_since(&old.with_parts(rules), named)].concat(),
+                    ),
                     _ => (&user.name, vec![UserPart::Whole(Some(user.clone()))]),
                 },
             };
@@ -88,7 +92,7 @@ impl UserChange {
 
 impl View<'_> {
     /// Returns a user with its records applied. A user without records stays as it is, and one with an unreadable record goes.
-    pub fn desired_user(&self, users: &Directory, name: &str) -> Option<User> {
+    fn desired_user(&self, users: &Directory, name: &str) -> Option<User> {
         let mut records =
             [self.of(&SubjectKind::AllUsers.named("")), self.of(&SubjectKind::User.named(name))].concat();
         records.sort();

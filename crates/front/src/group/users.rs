@@ -188,7 +188,8 @@ impl GroupContext {
             others =
                 &others - &self.process.user_lookup().registered(&self.config.cluster, &name_servers).await;
         }
-        let change = UserChange { reach: Reach::OwnAndUnregistered(others), named: Named::Fields(fields) };
+        let change =
+            UserChange { reach: Reach::OwnAndUnregistered(others), named: Named::Fields(fields, Vec::new()) };
         self.change_users_with(Lockout::Refused, &change, edit).await
     }
 

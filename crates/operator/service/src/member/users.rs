@@ -1,15 +1,16 @@
 //! Lists and changes the users of one broker, and reads the audit log of its node.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use raftmq_access::{
     self as access, Action, Actions, Edit, EditError, Editor, Principal, ResourcePattern, Rule, UserField,
-    UserUpdate,
+    UserPart, UserUpdate,
 };
 use raftmq_api::text::name_of;
 use raftmq_api::*;
-use raftmq_cluster::records::{Named, Reach, UserChange, View};
+use raftmq_cluster::records::{Named, Reach, UserChange};
 use raftmq_front::{Lockout, UserChangeError};
 
 use super::local::{LocalMember, matcher, not_found, problem_of};
@@ -89,7 +90,6 @@ impl LocalMember {
     }
 
     pub(super) async fn put_user(&self, put: &PutUser, reach: Reach) -> Result<Vec<String>, Problem> {
-        let overridden = self.with_other_rules(put, &reach);
         let change = UserChange { reach, named: named_by(put) };
         let result = self
             .change_users(lockout_of(put.force), &change, |editor| Ok(vec![edit_user(put, editor)?]))
@@ -98,61 +98,21 @@ impl LocalMember {
             (&result, &change.reach),
             (Err(Problem { kind: ProblemKind::NotFound, .. }), Reach::Cluster(_))
         ) {
-            self.record_for_others(put, change.reach).await.map_err(problem_of_change)?;
-        }
-        if matches!(result, Ok(_) | Err(Problem { kind: ProblemKind::NotFound, .. })) {
-            for (broker, user) in overridden {
-                self.record_rules_for(broker, user, put).await.map_err(problem_of_change)?;
-            }
+            self.record_for_others(put, &change).await.map_err(problem_of_change)?;
         }
         result
     }
 
-    /// Returns the user of each broker group whose records give it other rules than it has here.
-    fn with_other_rules(&self, put: &PutUser, reach: &Reach) -> Vec<(String, access::User)> {
-        let Reach::Cluster(brokers) = reach else { return Vec::new() };
-        if put.create || put.allow.is_empty() && put.deny.is_empty() {
-            return Vec::new();
-        }
-        let users = self.state().users.directory();
-        let own_rules = users.user(&put.name).map(|user| &user.rules);
-        let differing = |broker: &String| {
-            let user =
-                self.server.recorder().read(|set| View::new(set, broker).desired_user(&users, &put.name))?;
-            (Some(&user.rules) != own_rules).then(|| (broker.clone(), user))
-        };
-        brokers.iter().filter_map(differing).collect()
-    }
-
-    /// Records what a change makes of another broker group's rules, so that its own denials stay.
-    async fn record_rules_for(
-        &self,
-        broker: String,
-        user: access::User,
-        put: &PutUser,
-    ) -> Result<(), UserChangeError> {
+    /// Records the change of a user that only other broker groups may have.
+    async fn record_for_others(&self, put: &PutUser, change: &UserChange) -> Result<(), UserChangeError> {
         let key = &self.server.config().access.as_ref().ok_or(UserChangeError::NoKey)?.key;
-        let mut users = access::Directory::default();
-        users.apply(access::DirectoryChange { base_version: 0, now_ms: 0, edits: vec![Edit::PutUser(user)] });
-        let editor = Editor { directory: &users, key, salt: self.node.world.random.number() };
-        let edits = Vec::from_iter(edit_user(put, &editor));
-        let change = UserChange { reach: Reach::Cluster([broker].into()), named: named_by(put) };
-        Ok(self.server.recorder().record_edits(&change, &users, &edits).await?)
-    }
-
-    /// Records the change of a user that only other broker groups may have. New permissions are left out, because their
-    /// records would replace denials that are not known here.
-    async fn record_for_others(&self, put: &PutUser, reach: Reach) -> Result<(), UserChangeError> {
-        let key = &self.server.config().access.as_ref().ok_or(UserChangeError::NoKey)?.key;
-        let put = PutUser { allow: Vec::new(), ..put.clone() };
-        let change = UserChange { reach, named: named_by(&put) };
-        let blank =
-            PutUser { create: true, secret: put.secret.clone().or(Some("never stored".to_owned())), ..put };
+        let secret = put.secret.clone().or(Some("never stored".to_owned()));
+        let blank = PutUser { create: true, secret, ..put.clone() };
         let mut users = access::Directory::default();
         let editor = Editor { directory: &users, key, salt: self.node.world.random.number() };
         let edits = Vec::from_iter(edit_user(&blank, &editor));
         users.apply(access::DirectoryChange { base_version: 0, now_ms: 0, edits: edits.clone() });
-        Ok(self.server.recorder().record_edits(&change, &users, &edits).await?)
+        Ok(self.server.recorder().record_edits(change, &users, &edits).await?)
     }
 
     /// A removal for the whole cluster is recorded even if this broker group lacks the user, as another one may have it.
@@ -220,14 +180,11 @@ fn named_by(put: &PutUser) -> Named {
         put.requests_per_second.map(|_| UserField::RequestRate),
         put.bytes_per_second.map(|_| UserField::ByteRate),
     ];
-    let rules =
-        put.allow.iter().chain(&put.deny).chain(&put.revoke).filter_map(|text| text.split('=').next());
-    let resources =
-        rules.chain(put.role.map(|_| "Cluster:*")).flat_map(ResourcePattern::parse).map(UserField::Rules);
     if put.create {
         Named::WholeUsers
     } else {
-        Named::Fields(plain.into_iter().flatten().chain(resources).collect())
+        // An invalid rule fails the edit, so nothing is recorded.
+        Named::Fields(plain.into_iter().flatten().collect(), rule_parts(put).unwrap_or_default())
     }
 }
 
@@ -261,6 +218,33 @@ fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
     })
 }
 
+/// Returns the changes of a user's rules, in their order.
+fn rule_parts(put: &PutUser) -> Result<Vec<UserPart>, String> {
+    let revoked =
+        put.revoke.iter().map(|text| Ok(UserPart::Rules(ResourcePattern::parse(text)?, Vec::new())));
+    let mut parts = revoked.collect::<Result<Vec<_>, String>>()?;
+    let given = [(&put.allow, true), (&put.deny, false)].into_iter();
+    let mut rules = given
+        .flat_map(|(texts, allows)| texts.iter().map(move |text| parse_rule(text, allows)))
+        .collect::<Result<Vec<_>, _>>()?;
+    if let Some(role) = put.role {
+        let cluster = ResourcePattern::parse("Cluster:*")?;
+        let actions: &[Action] = match role {
+            UserRole::View => &[Action::Get],
+            UserRole::Operate => &[Action::Get, Action::Update],
+            UserRole::None | UserRole::Own => &[],
+        };
+        rules.extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
+        parts.push(UserPart::NoPermissions(cluster));
+    }
+    let mut added: BTreeMap<ResourcePattern, Vec<Rule>> = BTreeMap::new();
+    for rule in rules {
+        added.entry(rule.resource.clone()).or_default().push(rule);
+    }
+    parts.extend(added.into_iter().map(|(resource, rules)| UserPart::AddedRules(resource, rules)));
+    Ok(parts)
+}
+
 /// Returns the edit that creates or changes a user.
 ///
 /// # Errors
@@ -274,25 +258,7 @@ fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
     } else {
         Some(Arc::new(editor.existing(name)?))
     };
-    let mut user = editor.updated_or_new(name, update)?;
-    let revoked =
-        put.revoke.iter().map(|text| ResourcePattern::parse(text)).collect::<Result<Vec<_>, _>>()?;
-    let given = [(&put.allow, true), (&put.deny, false)].into_iter();
-    let mut rules = given
-        .flat_map(|(texts, allows)| texts.iter().map(move |text| parse_rule(text, allows)))
-        .collect::<Result<Vec<_>, _>>()?;
-    if let Some(role) = put.role {
-        let cluster = ResourcePattern::parse("Cluster:*")?;
-        let actions: &[Action] = match role {
-            UserRole::View => &[Action::Get],
-            UserRole::Operate => &[Action::Get, Action::Update],
-            UserRole::None | UserRole::Own => &[],
-        };
-        rules.extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
-        user.rules.remove(|rule| rule.allows && rule.resource == cluster);
-    }
-    user.rules.remove(|rule| revoked.contains(&rule.resource));
-    let mut user = Editor::with_rules(user, rules);
+    let mut user = editor.updated_or_new(name, update)?.with_parts(&rule_parts(put)?);
     user.limits.requests_per_second = put.requests_per_second.unwrap_or(user.limits.requests_per_second);
     user.limits.bytes_per_second = put.bytes_per_second.unwrap_or(user.limits.bytes_per_second);
     // A creation may be repeated, as after a lost answer.
