@@ -46,6 +46,8 @@ const HELLO_RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A heartbeat lists all groups at least this often, instead of renewing their leases together: only the reply to such a full
 /// request reports disk space and preferred leaders.
 const FULL_LEASE_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
+/// openraft refuses proposals when no majority has answered an append for 20 s, whatever the leases of this module say.
+const LONG_SILENCE: Duration = Duration::from_secs(8);
 
 /// A member from which a leader requests a lease at every heartbeat.
 pub(crate) struct LeaseTarget {
@@ -61,8 +63,10 @@ pub(crate) struct LeaseTarget {
     pub(crate) raft: RaftCore,
     /// Notified when the leader and the member have to exchange hellos again because one of them has restarted.
     pub(crate) needs_hello: Notify,
-    /// Notified when the member's Raft core follows another leader or none.
-    pub(crate) leader_mismatch: Notify,
+    /// Notified when the member's Raft core follows another leader or none, or when the member answers after a long silence.
+    pub(crate) needs_append: Notify,
+    /// The time of the last full request that the member has answered.
+    pub(crate) answered_at: Mutex<Duration>,
 }
 
 /// Heartbeats of all groups in this process, one task per node.
@@ -152,8 +156,8 @@ impl Heartbeats {
                         pause = (pause * 2).min(HELLO_RETRY_PAUSE_MAX);
                     }
                 },
-                // The member does not know that this one leads. An openraft heartbeat (an empty append request) tells it.
-                () = target.leader_mismatch.notified() => {
+                // An openraft heartbeat (an empty append request) tells the member who leads, and renews openraft's own lease.
+                () = target.needs_append.notified() => {
                     if target.raft.trigger().heartbeat().await.is_err() {
                         return;
                     }
@@ -382,8 +386,10 @@ impl LeaseTarget {
             self.needs_hello.notify_one();
             return false;
         }
-        if !reply.follows {
-            self.leader_mismatch.notify_one();
+        let silence =
+            requested_at.saturating_sub(std::mem::replace(&mut self.answered_at.lock(), requested_at));
+        if !reply.follows || silence > LONG_SILENCE {
+            self.needs_append.notify_one();
         }
         self.group_disk_space.record_report(self.member, &reply);
         self.followers.record_report(self.member, reply.is_preferred, reply.write_latency);

@@ -107,7 +107,8 @@ impl LeaseRenewal {
             followers: self.followers.clone(),
             raft: self.raft.clone(),
             needs_hello: Notify::new(),
-            leader_mismatch: Notify::new(),
+            needs_append: Notify::new(),
+            answered_at: self.leases.now().into(),
         }
     }
 }
