@@ -19,6 +19,7 @@ FIRST_CLIENT_HOST = 201
 HTTP_PORT = 8081
 CLIENT_PORT = 10911
 NAME_SERVER_PORT = 9876
+MAPPED_PORT = 30911
 
 DISK_MIB = 512
 # Such a disk has a reserve of 32 MiB, which messages cannot use. Consumers can use half of it.
@@ -27,7 +28,7 @@ FULL_DISK_FREE_BYTES = 28 << 20
 DRAIN_SECONDS = 35
 SHORT_DELAY_SECONDS = 5
 # This delay outlasts the retirement of a broker group.
-LONG_DELAY_SECONDS = 100
+LONG_DELAY_SECONDS = 135
 DELAY_LEVELS = (*[1] * 16, SHORT_DELAY_SECONDS, LONG_DELAY_SECONDS)
 # All hosts share one machine, so the nodes get longer leases. Small segments expire within a run.
 SETTINGS = f"""
@@ -129,6 +130,7 @@ class Cluster:
         self.admin_login = read_login(self.files, "admin")
         self.nodes = {number: Node(self, number) for number in FOUNDERS}
         self.last_number = FOUNDERS[-1]
+        self.mapped_address = ""
 
     def add_node(self) -> Node:
         self.last_number += 1
@@ -155,8 +157,20 @@ class Cluster:
             file.write_text(file.read_text().replace(generated, longer))
         start_haproxy(self.balancer, file.parent)
 
+    def map_port(self) -> None:
+        """Maps a port to the client port of node 1, as a NodePort does, and blocks all others for clients."""
+        host = self.nodes[1].host
+        rule = f"type nat hook prerouting priority 0; tcp dport {MAPPED_PORT} dnat to {host.ip}:{CLIENT_PORT}"
+        host.run("nft", f"table ip mapping {{ chain arriving {{ {rule}; }}; }}")
+        rule = f"type filter hook output priority 0; oif != lo tcp dport != {MAPPED_PORT} drop"
+        for client_host in self.client_hosts.values():
+            client_host.run("nft", f"table ip mapping {{ chain leaving {{ {rule}; }}; }}")
+        self.mapped_address = f"{host.ip}:{MAPPED_PORT}"
+
     def address_for(self, client: Client) -> str:
         """Returns the name servers or the endpoints that the manual tells users of this client to set."""
+        if self.mapped_address:
+            return self.mapped_address
         if self.balancer:
             return f"{self.balancer.ip}:{CLIENT_PORT if client.is_grpc else NAME_SERVER_PORT}"
         port = HTTP_PORT if client.is_grpc else NAME_SERVER_PORT

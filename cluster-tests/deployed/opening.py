@@ -39,6 +39,8 @@ def open_stage(stack: ExitStack, binary: Path, folder: Path, plan: Plan, history
     history.accepts_plain_text = cluster.has_clients_without_tls
     operator = Operator(cluster, history)
     grow(operator, plan)
+    if plan.has_mapped_port:
+        cluster.map_port()
     create_topics(operator)
     if plan.has_old_topics:
         age_topics(operator)

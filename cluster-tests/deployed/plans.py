@@ -37,6 +37,8 @@ class Plan:
     clients: Sequence[Client]
     events: Sequence[Event]
     has_balancer: bool = False
+    # The clients reach nothing but one mapped port of node 1.
+    has_mapped_port: bool = False
     has_old_topics: bool = False
     nodes: int = 5
     brokers: int = 3
@@ -47,6 +49,7 @@ class Plan:
     def __str__(self) -> str:
         clients = ", ".join(client.name for client in self.clients)
         access = "behind HAProxy" if self.has_balancer else "direct"
+        access = "through a mapped port" if self.has_mapped_port else access
         topics = "old" if self.has_old_topics else "fresh"
         return "\n  ".join([f"{self.name}: {clients}; {access}; {topics} topics", *map(str, self.events)])
 
@@ -151,6 +154,17 @@ SHRINKAGE = [
     Decommission(4),
     Resize(PARCELS, 2),
 ]
+GRPC_CLIENTS = [JAVA_GRPC, GO_GRPC, PYTHON_GRPC]
+# With six nodes, the new broker group shares none with the first one.
+GRPC_CHANGES = [
+    AddBroker(),
+    Spread(ORDERS),
+    Spread(PARCELS),
+    Resize(PARCELS, 3),
+    Decommission(4),
+    Retire(),
+    Decommission(2),
+]
 SCENARIOS = {
     plan.name: plan
     for plan in (
@@ -164,6 +178,8 @@ SCENARIOS = {
             shares_machine=True,
         ),
         Plan("scaling", [JAVA_REMOTING, JAVA_GRPC], [*GROWTH, *SHRINKAGE], nodes=3, brokers=1),
+        Plan("grpc", GRPC_CLIENTS, GRPC_CHANGES, nodes=6, brokers=1),
+        Plan("mapped-port", GRPC_CLIENTS, GRPC_CHANGES, has_mapped_port=True, nodes=6, brokers=1),
         Plan(
             "replacement",
             [JAVA_REMOTING, JAVA_GRPC],

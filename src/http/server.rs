@@ -135,7 +135,7 @@ impl BoundListener {
         self.serve_routes(
             routes,
             args.security.max_connections_per_address,
-            Some(grpc_handler(members.clone())),
+            Some(grpc_handler(resources.port())),
         )
     }
 
@@ -197,14 +197,8 @@ fn node_state(members: &Arc<MemberSet>, resources: &NodeResources, admin: Arc<Ad
     }
 }
 
-fn grpc_handler(members: Arc<MemberSet>) -> GrpcHandler {
-    Arc::new(move |stream, peer| {
-        let members = members.clone();
-        let brokers = move || {
-            members.placed().iter().filter_map(|member| Some(member.running().ok()?.server)).collect()
-        };
-        raftmq_world::spawn(raftmq_front::serve_grpc(brokers, stream, peer));
-    })
+fn grpc_handler(port: raftmq_front::NodePort) -> GrpcHandler {
+    Arc::new(move |stream, peer| drop(raftmq_world::spawn(port.clone().serve_grpc(stream, peer))))
 }
 
 impl AdminServer {

@@ -20,13 +20,14 @@ use raftmq_admin::Admin;
 use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_cluster::layout::Layout;
 use raftmq_front::{
-    BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, ProcessContext, vip_address,
+    BrokerConfig, BrokerLookup, BrokerServer, ClusterNameServers, LocalGroups, NodePort, ProcessContext,
+    vip_address,
 };
 use raftmq_raft::{
     DesiredRole, Endpoint, Group, GroupStatus, Restart, Role, RoleState, Secret, StartError, StopReason,
 };
 use raftmq_store::{OpenFiles, lacks_space};
-use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, LogScope, is_inherited};
+use raftmq_world::{Acceptor, ClosedPort, ConnectionLimit, LimitPolicy, LogScope, is_inherited};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -35,6 +36,7 @@ use crate::causes::with_causes;
 use crate::config::BrokerArgs;
 use crate::node::member_config::MemberConfig;
 use crate::node::witness::Witness;
+use crate::supervisor::watchdog::PARENT_VARIABLE;
 
 /// The pause before restarting a member starts at the minimum and doubles with each consecutive failure, up to the maximum.
 const RESTART_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -87,6 +89,7 @@ pub(crate) struct NodeResources {
     pub(crate) args: BrokerArgs,
     pub(crate) endpoint: Endpoint,
     pub(crate) process: Arc<ProcessContext>,
+    pub(crate) local_groups: LocalGroups,
     pub(crate) files: Arc<OpenFiles>,
     pub(crate) secret: Option<Secret>,
     /// Receives an event for each member that ends without being asked to stop.
@@ -98,6 +101,10 @@ pub(crate) struct NodeResources {
 }
 
 impl NodeResources {
+    pub(crate) fn port(&self) -> NodePort {
+        NodePort { process: self.process.clone(), groups: self.local_groups.clone() }
+    }
+
     /// Returns true if each member restarts by itself after a failure. A node that has only one broker group, and that
     /// cannot get another from a layout, ends with its member instead.
     pub(crate) fn restarts_members(&self) -> bool {
@@ -179,8 +186,7 @@ pub(crate) struct Member {
     /// True once the node is stopping. Nothing is started after that.
     is_stopping: AtomicBool,
     run_task: Mutex<Option<JoinHandle<()>>>,
-    /// Tasks that accept and immediately close client connections while the member is down. The supervisor keeps the listening
-    /// sockets open, so without these tasks clients would hang in the accept queue.
+    /// Tasks that look after the member's ports while it is down.
     refusal_tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -208,9 +214,10 @@ impl Member {
     /// Returns a member that never runs, for a broker group of which this node has no replica.
     pub(crate) fn idle(config: MemberConfig, resources: Arc<NodeResources>) -> Self {
         let reason = format!("this node has no replica of {}", config.broker.broker_name);
-        let state =
-            MemberState { running: None, stop_reason: Some(StopReason { reason, restart: Restart::Never }) };
-        Self { is_idle: true, state: Mutex::new(state), ..Self::new(config, resources) }
+        let mut member = Self::new(config, resources);
+        member.is_idle = true;
+        member.state.get_mut().stop_reason = Some(StopReason { reason, restart: Restart::Never });
+        member
     }
 
     /// Returns `None` while the node starts or stops.
@@ -401,6 +408,7 @@ impl Member {
             state,
             views,
             resources.process.clone(),
+            &resources.local_groups,
         ) {
             Ok(server) => Ok(RunningMember { group, server }),
             Err(error) => {
@@ -554,13 +562,31 @@ impl Member {
         pending().await
     }
 
-    /// Starts tasks that close each new client connection at once, so that clients turn to other brokers. This is only needed for
-    /// sockets that the supervisor holds open; on other ports the kernel refuses connections.
+    /// Makes clients turn to other nodes at once. This is only needed for the sockets that another process holds open, where they
+    /// would hang in the accept queue. The node's own client port goes on serving gRPC if its member has moved away.
     pub(crate) fn refuse_clients(&self) {
         let BrokerConfig { listen, vip, .. } = self.config.broker;
         let vip = vip.then(|| vip_address(listen).ok()).flatten();
+        let serves_grpc = self.is_idle && self.name() == self.resources.args.broker_name;
+        if serves_grpc {
+            self.refusal_tasks.lock().push(raftmq_world::spawn(self.resources.port().listen(listen)));
+        }
         let network = &self.resources.process.world().network;
-        for address in [Some(listen), vip].into_iter().flatten().filter(|address| is_inherited(*address)) {
+        for address in [(!serves_grpc).then_some(listen), vip]
+            .into_iter()
+            .flatten()
+            .filter(|address| is_inherited(*address))
+        {
+            // systemd fails a whole unit if one of its sockets stops listening, so its connections are accepted and closed.
+            if std::env::var_os(PARENT_VARIABLE).is_some()
+                && let Some(closed) = ClosedPort::new(address)
+            {
+                self.refusal_tasks.lock().push(tokio::spawn(async move {
+                    let _closed = closed;
+                    pending().await
+                }));
+                continue;
+            }
             let listener = match network.listen(address) {
                 Ok(listener) => listener,
                 Err(error) => {
@@ -608,6 +634,12 @@ impl Member {
         if let Some(running) = running {
             self.log_scope().wrap(running.stop()).await;
         }
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        self.refusal_tasks.get_mut().iter().for_each(JoinHandle::abort);
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Context;
 use raftmq_cluster::layout::{GroupRecord, Layout, NodeRecord};
 use raftmq_front::{ClusterNameServers, StandInUsers};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::config::{BrokerArgs, ServedGroup};
 use crate::node::member::{Member, NodeResources, has_left};
@@ -33,9 +33,10 @@ pub(super) struct Placement {
     first_users: Arc<StandInUsers>,
     /// The broker groups that this node may belong to: it has their data, and no member has learned otherwise yet.
     with_data: BTreeSet<String>,
-    /// An idle member for each broker group of the settings that has no replica here. It turns away the clients of a port
-    /// that the supervisor keeps open.
+    /// An idle member for each broker group of the settings that has no replica here. It looks after that broker group's ports.
     refusing: BTreeMap<String, Arc<Member>>,
+    /// The time at which each retired member that still runs has left the routes.
+    retired_at: BTreeMap<String, Instant>,
 }
 
 impl Placement {
@@ -54,6 +55,7 @@ impl Placement {
             first_users: Arc::default(),
             with_data,
             refusing: BTreeMap::new(),
+            retired_at: BTreeMap::new(),
         }
     }
 
@@ -125,7 +127,9 @@ impl Placement {
         let mut unneeded = self.unneeded_data();
         for member in members.placed().iter() {
             let name = member.name();
-            if self.is_obsolete(name) || self.is_dismissed(member) {
+            if self.is_obsolete(name) && self.leave_routes(member).await {
+                unneeded.remove(name);
+            } else if self.is_obsolete(name) || self.is_dismissed(member) {
                 let is_released =
                     self.group(name).is_some_and(|group| group.released.contains(&self.args().id));
                 unneeded.extend((is_released && member.running().is_ok()).then(|| name.to_owned()));
@@ -275,18 +279,31 @@ impl Placement {
         Ok(Arc::new(Member::idle(self.config(group, 1).await?, self.resources.clone())))
     }
 
+    /// Takes a retired broker group out of the routes. Returns true until the clients' routes have expired, because its member
+    /// has to pass on the sends of gRPC producers for so long.
+    async fn leave_routes(&mut self, member: &Member) -> bool {
+        let Ok(running) = member.running() else { return false };
+        running.server.leave_routes_for_good().await;
+        let age = self.retired_at.entry(member.name().to_owned()).or_insert_with(Instant::now).elapsed();
+        let is_emptied = self.group(member.name()).is_some_and(|group| group.is_retired && !group.keeps_data);
+        is_emptied && self.file.layout.as_ref().is_some_and(|layout| age.as_secs() < layout.route_seconds())
+    }
+
     async fn stop(&mut self, member: &Member, members: &MemberSet) {
         tracing::info!(
             group = member.name(),
             "the layout no longer places a replica of the broker group on this node"
         );
         member.keep_logins();
-        if let Some(running) = member.running().ok().filter(|_| self.is_obsolete(member.name())) {
-            running.server.leave_routes_for_good().await;
+        let idle = Arc::new(Member::idle(member.member_config().clone(), self.resources.clone()));
+        // The member's gRPC clients connect again as soon as it stops.
+        if member.name() == self.args().broker_name {
+            idle.refuse_clients();
+            self.refusing.insert(member.name().to_owned(), idle.clone());
         }
-        let idle = Member::idle(member.member_config().clone(), self.resources.clone());
         member.stop().await;
-        members.put(Arc::new(idle));
+        members.put(idle);
+        self.retired_at.remove(member.name());
         self.with_data.remove(member.name());
     }
 

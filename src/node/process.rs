@@ -95,6 +95,7 @@ impl Node {
             endpoint: Endpoint::new(args.raft, members_world),
             files: OpenFiles::for_world(&world),
             process: Arc::new(ProcessContext::new(limits, world)),
+            local_groups: Default::default(),
             secret,
             member_ends: sender,
             layout: layout.subscribe(),
@@ -117,6 +118,7 @@ impl Node {
         }
         let operations = http::web_host::new_admin(&members, &resources, security, record, layout);
         resources.process.set_admin_handler(operations.handler());
+        resources.process.set_brokers(&operations.cluster.brokers);
         kv.set_admin(&operations);
         resources.admin.get_or_init(|| Arc::downgrade(&operations));
         let mut tasks = JoinSet::new();

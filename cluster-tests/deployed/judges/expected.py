@@ -6,10 +6,8 @@ An entry describes one cause as narrowly as the history allows. Delete it togeth
 import re
 from dataclasses import dataclass
 
-from deployed.clients import GO_GRPC, PYTHON_GRPC
 from deployed.history import FaultKind, Rule, StatusView, TimelineView
-from deployed.judges.ledger import Ledger, span_of
-from deployed.judges.order import ROUTE_MS
+from deployed.judges.ledger import Ledger
 from deployed.judges.violation import Signature, Violation
 
 # Consumers can need this long to catch up after a fault.
@@ -20,36 +18,6 @@ CATCH_UP_MS = 60_000
 class ExpectedFault:
     reason: str
     signature: Signature
-
-
-def go_breaks_order_of_change(violation: Violation, ledger: Ledger) -> bool:
-    return violation.rule is Rule.ORDER and any(
-        message.client == GO_GRPC.name
-        and change.topic == message.topic
-        and change.overlaps(message, ROUTE_MS)
-        and ledger.is_on_several_brokers(change.topic, change)
-        for message in violation.messages
-        for change in ledger.history.queue_changes
-    )
-
-
-def go_sends_to_retired_broker(violation: Violation, ledger: Ledger) -> bool:
-    return violation.rule is Rule.SEND and any(
-        message.client == GO_GRPC.name
-        and change.topic == message.topic
-        and change.overlaps(message, ROUTE_MS)
-        and set(change.brokers_before) - set(change.brokers_after)
-        for message in violation.messages
-        for change in ledger.history.queue_changes
-    )
-
-
-def hashes_split_message_group(violation: Violation, ledger: Ledger) -> bool:
-    if violation.rule is not Rule.ORDER:
-        return False
-    older, newer = violation.messages
-    has_two_hashes = [older.client, newer.client].count(PYTHON_GRPC.name) == 1
-    return has_two_hashes and ledger.is_on_several_brokers(older.topic, span_of(older, newer))
 
 
 def foreign_brokers(violation: Violation, ledger: Ledger) -> set[str]:
@@ -130,11 +98,6 @@ def passed_message_counts_as_consumed(violation: Violation, ledger: Ledger) -> b
 
 
 EXPECTED_FAULTS = (
-    ExpectedFault(
-        "Go's gRPC producer uses read-only queues, which breaks the order.", go_breaks_order_of_change
-    ),
-    ExpectedFault("Go's gRPC producer sends to a broker group that is retiring.", go_sends_to_retired_broker),
-    ExpectedFault("Python's hash puts a message group on another broker group.", hashes_split_message_group),
     ExpectedFault(
         "A node without a replica waits only 100 ms for a broker group.", slow_answer_counts_as_none
     ),

@@ -6,6 +6,7 @@ Only the first success of each message counts, because any message can arrive tw
 from collections import defaultdict
 from collections.abc import Iterator
 
+from deployed.clients import CLIENTS
 from deployed.history import FaultKind, Message, Outcome, QueueChange, Rule
 from deployed.judges.ledger import Ledger, span_of
 from deployed.judges.violation import Violation
@@ -45,6 +46,8 @@ def swaps(ledger: Ledger, base: str) -> Iterator[tuple[Message, Message]]:
 
 def is_allowed(ledger: Ledger, older: Message, newer: Message) -> bool:
     """Follows "What can break the order" in docs/develop/order.md."""
+    if CLIENTS[older.client].is_grpc and CLIENTS[newer.client].is_grpc:
+        return False
     if any(allows_swap(change, older, newer) for change in ledger.history.queue_changes):
         return True
     sends = span_of(older, newer)

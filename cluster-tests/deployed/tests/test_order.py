@@ -6,7 +6,7 @@ from deployed.tests.story import BASE, Story, during
 
 
 class Order(Story):
-    def swap(self, at: float, first: str = "java-grpc", second: str = "java-grpc") -> None:
+    def swap(self, at: float, first: str = "java-remoting", second: str = "java-remoting") -> None:
         self.history.messages, self.history.deliveries = [], []
         older = self.send(at, topic=PARCELS, message_group="k", client=first)
         newer = self.send(at + 1, topic=PARCELS, message_group="k", client=second)
@@ -33,7 +33,7 @@ class Order(Story):
 
     def test_change_on_one_broker_group_allows_no_swap(self) -> None:
         self.change("a", "a")
-        self.swap(160, second="go-grpc")
+        self.swap(160, second="go-remoting")
         self.assert_verdict(Rule.ORDER)
 
     def test_spread_to_two_broker_groups_keeps_each_producers_order(self) -> None:
@@ -57,11 +57,10 @@ class Order(Story):
         self.change("a", "ab")
         self.assert_verdict()
 
-    def test_go_explains_swaps_only_around_a_change(self) -> None:
-        self.change("a", "ab")
-        self.swap(120, "go-grpc", "go-grpc")
-        self.assert_verdict(Rule.ORDER, cause="read-only queues")
-        self.swap(300, "go-grpc", "go-grpc")
+    def test_nothing_allows_a_swap_between_grpc_producers(self) -> None:
+        self.change("ab", "abc")
+        self.fault(FaultKind.OUTAGE, [1, 2], 150, 190)
+        self.swap(160, "go-grpc", "python-grpc")
         self.assert_verdict(Rule.ORDER)
 
     def test_go_consumer_explains_only_the_overtaking_of_a_failed_message(self) -> None:
@@ -71,13 +70,4 @@ class Order(Story):
         self.deliver(self.history.messages[0], 11.5, Outcome.FAILED)
         self.assert_verdict(Rule.ORDER, cause="a bug of Go")
         self.run_instance(BASE, "java-grpc")
-        self.assert_verdict(Rule.ORDER)
-
-    def test_python_explains_swaps_only_with_another_client_on_several_broker_groups(self) -> None:
-        self.change("a", "ab")
-        self.swap(300, second="python-grpc")
-        self.assert_verdict(Rule.ORDER, cause="hash")
-        self.swap(300, "python-grpc", "python-grpc")
-        self.assert_verdict(Rule.ORDER)
-        self.swap(10, second="python-grpc")
         self.assert_verdict(Rule.ORDER)

@@ -13,11 +13,11 @@ use crate::TIMEOUT;
 use crate::folder::{Folder, address_flags, stop, wait_until};
 use crate::security::SecureNode;
 
-fn named(name: &str) -> Option<Resource> {
+pub(crate) fn named(name: &str) -> Option<Resource> {
     Some(Resource::named(name))
 }
 
-fn send(topic: &str, id: &str, message_type: pb::MessageType) -> pb::SendMessageRequest {
+pub(crate) fn send(topic: &str, id: &str, message_type: pb::MessageType) -> pb::SendMessageRequest {
     let system = pb::SystemProperties {
         message_id: id.into(),
         message_type: message_type.into(),
@@ -32,7 +32,7 @@ fn send(topic: &str, id: &str, message_type: pb::MessageType) -> pb::SendMessage
     pb::SendMessageRequest { messages: vec![message] }
 }
 
-fn receive(group: &str, queue: pb::MessageQueue) -> pb::ReceiveMessageRequest {
+pub(crate) fn receive(group: &str, queue: pb::MessageQueue) -> pb::ReceiveMessageRequest {
     pb::ReceiveMessageRequest {
         group: named(group),
         message_queue: Some(queue),
@@ -47,7 +47,7 @@ fn queue_of(topic: &str) -> pb::MessageQueue {
     pb::MessageQueue { topic: named(topic), ..Default::default() }
 }
 
-async fn code(connection: &Connection, method: Method, request: &impl ProtoMessage) -> Code {
+pub(crate) async fn code(connection: &Connection, method: Method, request: &impl ProtoMessage) -> Code {
     connection
         .call_for_all::<pb::StatusResponse>(method, request)
         .await
@@ -59,7 +59,7 @@ async fn code(connection: &Connection, method: Method, request: &impl ProtoMessa
 }
 
 /// Returns the handles of the received messages.
-async fn handles(
+pub(crate) async fn handles(
     connection: &Connection,
     request: &pb::ReceiveMessageRequest,
 ) -> Result<Vec<String>, RpcStatus> {
@@ -167,10 +167,9 @@ fn http_port_serves_all_groups_of_its_node_and_has_a_self_signed_certificate() {
             .unwrap()
             .message_queues
             .remove(0);
-        let own_address = pb::Endpoints::of([&*second.addr(PortKind::Client).to_string()]);
         assert_eq!(
             queue.broker,
-            Some(pb::Broker { name: "broker-b".into(), id: 0, endpoints: Some(own_address) })
+            Some(pb::Broker { name: "broker-b".into(), id: 0, endpoints: query.endpoints.clone() })
         );
         assert_eq!(
             code(&client, Method::SendMessage, &send("second", "half", pb::MessageType::Transaction)).await,

@@ -443,16 +443,22 @@ fn revocation_by_mqadmin_reaches_only_the_broker_groups_that_it_could_not_name()
         assert_eq!(code_of_answer(a, FIRST_ADMIN, deletion), ACCEPTED);
     };
     delete("shop");
+    let viewer = cluster.manage(1, "user add viewer");
+    cluster.manage(1, "user set viewer --role view --broker broker-b --yes");
     cluster.stop(2);
     wait_until("the end of the registration", || {
         cluster.manage(1, "cluster overview").contains("No name server lists broker-b")
     });
     delete("client");
+    let no_rules =
+        Command::request(request::AUTH_DELETE_ACL, [("subject", "User:viewer")].into_iter().collect());
+    assert_eq!(code_of_answer(a, FIRST_ADMIN, no_rules), ACCEPTED);
     cluster.start(2, &["broker-b"], &[2], &[1]);
     wait_until("the logins", || {
         assert_ne!(broker_code(b, FIRST_CLIENT), ACCEPTED);
         broker_code(b, &shop) == ACCEPTED
     });
+    assert_eq!(broker_code(b, &viewer), REFUSED);
     assert_eq!(broker_code(b, FIRST_CLIENT), REFUSED);
 }
 

@@ -1,5 +1,6 @@
 //! A cluster that grows and shrinks while it runs.
 
+mod endpoints;
 mod metadata;
 mod upgrade;
 
@@ -32,6 +33,8 @@ struct Cluster {
     guard: ProcessGroupGuard,
     ports: BTreeMap<u64, PortBlock>,
     processes: BTreeMap<u64, Child>,
+    /// The words before the flags of a node.
+    role: &'static str,
     /// Further flags for all nodes.
     flags: &'static str,
     /// The binary of the nodes that start next, unless it is this build.
@@ -42,7 +45,15 @@ impl Cluster {
     fn new() -> Self {
         let ports = (1..=6).map(|node| (node, PortBlock::reserve().unwrap())).collect();
         let guard = ProcessGroupGuard::new().unwrap();
-        Self { folder: Folder::new(), guard, ports, processes: BTreeMap::new(), flags: "", binary: None }
+        Self {
+            folder: Folder::new(),
+            guard,
+            ports,
+            processes: BTreeMap::new(),
+            role: "broker",
+            flags: "",
+            binary: None,
+        }
     }
 
     /// Commands log in with the key of the nodes.
@@ -75,8 +86,9 @@ impl Cluster {
         let [raft, admin, name_server] =
             [PortKind::Raft, PortKind::Admin, PortKind::NameServer].map(|kind| self.address(node, kind));
         let command = format!(
-            "broker --id {node} --dir n{node} --listen {} --raft {raft} --admin {admin} --namesrv-listen {name_server} \
+            "{} --id {node} --dir n{node} --listen {} --raft {raft} --admin {admin} --namesrv-listen {name_server} \
              --drain 0 --election-ms 1000-1500 {} {flags}",
+            self.role,
             self.client_address(node, 10_911),
             self.flags
         );

@@ -3,7 +3,7 @@
 
 use crate::directory::{Directory, Edit, User};
 use crate::key::AclKey;
-use crate::rule::{Action, Actions, ResourcePattern, Rule, Rules};
+use crate::rule::{Action, Actions, Rule, Rules};
 use crate::{HIDDEN_SECRET, quoted};
 
 /// A broker group has at most this many users.
@@ -119,12 +119,6 @@ impl Editor<'_> {
         Ok(Edit::DeleteUser(self.existing(name)?.name))
     }
 
-    pub fn put_rules(&self, name: &str, rules: Vec<Rule>) -> Result<Edit, EditError> {
-        let mut user = self.existing(name)?;
-        user.rules.put(rules);
-        self.put(user)
-    }
-
     /// Returns the user with further rules. They replace the earlier permissions for their resources.
     /// A denial stays for the actions that they do not name, so no right arises that nobody has asked for.
     pub fn with_rules(mut user: User, rules: Vec<Rule>) -> User {
@@ -168,20 +162,6 @@ impl Editor<'_> {
         };
         let earlier = self.directory.user(&user.name).into_iter().flat_map(|old| old.rules.as_slice());
         earlier.filter_map(describe).collect()
-    }
-
-    /// Deletes a user's default or other rules for one resource, or all of its rules.
-    pub fn delete_rules(
-        &self,
-        name: &str,
-        resource: Option<&ResourcePattern>,
-        is_default: bool,
-    ) -> Result<Edit, EditError> {
-        let mut user = self.existing(name)?;
-        user.rules.remove(|rule| {
-            resource.is_none_or(|resource| rule.resource == *resource && rule.is_default == is_default)
-        });
-        Ok(Edit::PutUser(user))
     }
 }
 
@@ -238,7 +218,7 @@ pub fn check_secret(secret: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AddressPattern, DirectoryChange, Resource, ResourceKind};
+    use crate::{AddressPattern, DirectoryChange, Resource, ResourceKind, ResourcePattern};
 
     fn rules_for_one_topic() -> Vec<Rule> {
         let mut rules = Vec::new();

@@ -61,7 +61,8 @@ impl Scene {
             let sources = AddressPattern::parse_list(words.get(3).unwrap_or(&"")).unwrap();
             Rule { is_default, allows: words[0] == "allow", sources, ..rule }
         };
-        self.edit(|editor| editor.put_rules("ann", rules.iter().map(parse).collect()));
+        let parts = UserPart::replacing(rules.iter().map(parse).collect());
+        self.edit(|editor| editor.put(editor.existing("ann")?.with_parts(&parts)));
     }
 
     fn log_in(&self, name: &str, secret: &str, source: IpAddr) -> Result<Principal, Denial> {

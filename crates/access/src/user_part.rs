@@ -1,7 +1,7 @@
 //! [`UserPart`]: a value of a user that changes by itself. A broker group with an outdated secret can so get a new rule without
 //! bringing that secret back. The encoding is in logs, so the variants keep their order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,13 @@ pub enum UserPart {
     NoPermissions(ResourcePattern),
     /// Replaces the permissions for a resource. A broker group keeps its own denials of the actions that these rules do not name.
     AddedRules(ResourcePattern, Vec<Rule>),
+    /// Replaces either the default rules for a resource, or the others.
+    Policy {
+        resource: ResourcePattern,
+        is_default: bool,
+        rules: Vec<Rule>,
+    },
+    NoRules,
 }
 
 impl User {
@@ -80,7 +87,25 @@ impl User {
     }
 }
 
+fn by_policy(rules: Vec<Rule>) -> impl Iterator<Item = ((ResourcePattern, bool), Vec<Rule>)> {
+    let mut policies = BTreeMap::<_, Vec<_>>::new();
+    for rule in rules {
+        policies.entry((rule.resource.clone(), rule.is_default)).or_default().push(rule);
+    }
+    policies.into_iter()
+}
+
 impl UserPart {
+    pub fn adding(rules: Vec<Rule>) -> Vec<Self> {
+        by_policy(rules).map(|((resource, _), rules)| Self::AddedRules(resource, rules)).collect()
+    }
+
+    pub fn replacing(rules: Vec<Rule>) -> Vec<Self> {
+        by_policy(rules)
+            .map(|((resource, is_default), rules)| Self::Policy { resource, is_default, rules })
+            .collect()
+    }
+
     /// Returns the name under which the part is stored. The parts of one change are applied in the order of their names.
     pub fn name(&self) -> String {
         match self {
@@ -94,9 +119,16 @@ impl UserPart {
             Self::Rules(resource, _) => return format!("rules/{resource}"),
             Self::NoPermissions(resource) => return format!("rules/{resource} "),
             Self::AddedRules(resource, rules) => {
-                let named = rules.iter().flat_map(|rule| rule.actions.names()).collect::<BTreeSet<_>>();
-                return format!("rules/{resource} {}", Vec::from_iter(named).join(","));
+                // A newer part of the same name undoes or repeats all that this one has done.
+                let reach = |rule: &Rule| {
+                    let sources = rule.sources.iter().filter(|_| !rule.allows).map(ToString::to_string);
+                    let tier = rule.is_default.then(|| "default".to_owned());
+                    Vec::from_iter(rule.actions.names().into_iter().chain(sources).chain(tier)).join(",")
+                };
+                return format!("rules/{resource} {}", Vec::from_iter(rules.iter().map(reach)).join(" "));
             }
+            Self::Policy { resource, is_default, .. } => return format!("policy/{resource} {is_default}"),
+            Self::NoRules => "no rules",
         }
         .to_owned()
     }
@@ -119,6 +151,11 @@ impl UserPart {
                 user.rules.remove(|rule| rule.resource == resource);
                 user.rules.put(rules);
             }
+            (Self::Policy { resource, is_default, rules }, Some(user)) => {
+                user.rules.remove(|rule| rule.resource == resource && rule.is_default == is_default);
+                user.rules.put(rules);
+            }
+            (Self::NoRules, Some(user)) => user.rules.remove(|_| true),
             (Self::NoPermissions(resource), Some(user)) => {
                 user.rules.remove(|rule| rule.allows && rule.resource == resource);
             }
@@ -129,13 +166,18 @@ impl UserPart {
     pub fn revokes(&self, old: Option<&User>) -> bool {
         match (self, old) {
             (Self::Whole(new), _) => new.is_none() || old.is_some(),
-            (Self::Secret(_) | Self::NoPermissions(_) | Self::AddedRules(..), _) => true,
+            (Self::Secret(_) | Self::NoPermissions(_) | Self::NoRules, _) => true,
             (Self::Super(is_granted) | Self::Enabled(is_granted), _) => !is_granted,
             (Self::RequestRate(_) | Self::ByteRate(_), _) | (_, None) => false,
             (Self::Addresses(new), Some(old)) => {
                 old.trusted_addresses.iter().any(|address| !new.contains(address))
             }
-            (Self::Rules(resource, new), Some(old)) => {
+            (
+                Self::Rules(resource, new)
+                | Self::AddedRules(resource, new)
+                | Self::Policy { resource, rules: new, .. },
+                Some(old),
+            ) => {
                 let old = old.rules_for(resource);
                 let is_in = |rule: &Rule, rules: &[Rule]| {
                     rules.iter().any(|wider| {
@@ -143,8 +185,10 @@ impl UserPart {
                             && rule.actions.iter().all(|action| wider.actions.contains(action))
                     })
                 };
-                old.iter().any(|rule| rule.allows && !is_in(rule, new))
-                    || new.iter().any(|rule| !rule.allows && !is_in(rule, old))
+                // Another broker group may have permissions that this one lacks.
+                let may_restrict =
+                    if new.is_empty() { old.is_empty() } else { new.iter().any(|rule| !rule.allows) };
+                may_restrict || old.iter().any(|rule| rule.allows && !is_in(rule, new))
             }
         }
     }

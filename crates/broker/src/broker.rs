@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `services` | the parts that fronts use directly |
 //! | `metadata`, `consuming`, `deploying`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
+//! | `spreading` | the stored queues that topics have on all broker groups |
 //! | `families` | reports on a base group together with its lanes |
 //! | `tasks` | the background tasks |
 
@@ -15,6 +16,7 @@ mod messages;
 mod metadata;
 mod reshaping;
 mod services;
+mod spreading;
 mod tasks;
 
 pub use consuming::OffsetCopy;
@@ -113,6 +115,8 @@ pub struct Broker<C: Connection> {
     table_usage: TableUsageMonitor<C>,
     threads: Arc<dyn Threads>,
     role: watch::Receiver<RoleState>,
+    /// Keeps the result of a survey from overwriting the spreads of a change that has just begun.
+    spread_turn: tokio::sync::RwLock<()>,
 }
 
 impl<C: Connection> Broker<C> {
@@ -235,6 +239,7 @@ impl<C: Connection> Broker<C> {
             pop_service.clone(),
         ));
         Self {
+            spread_turn: tokio::sync::RwLock::default(),
             system_topics: SystemTopics {
                 replica: replica.clone(),
                 dynamic_config: dynamic_config.clone(),

@@ -182,6 +182,10 @@ impl Brokers {
         (!has_addresses && (status.members.is_empty() || status.leader_id.is_some())).then_some(member)
     }
 
+    pub(crate) async fn ask_name_server(&self, address: &str, request: Command) -> Option<Command> {
+        call(&self.pool, address, request).await.ok()
+    }
+
     /// Executes a call on one broker.
     pub async fn execute(&self, directory: &Directory, broker: &str, call: &Call) -> Result<Value, Problem> {
         let addresses = directory.addresses.get(broker).map_or(&[][..], Vec::as_slice);

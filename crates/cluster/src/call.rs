@@ -8,7 +8,7 @@ use raftmq_api::{
 };
 use raftmq_broker::metadata::Definition;
 use raftmq_broker::observe::tasks::Stall;
-use raftmq_broker::state::{HandoverCommand, JournalEntry, Record, Reshaping, Stage, Topic};
+use raftmq_broker::state::{HandoverCommand, JournalEntry, Record, Reshaping, Spread, Stage, Topic};
 use raftmq_message::kv::Namespaces;
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
@@ -104,6 +104,9 @@ pub enum Call {
     Shapes(Vec<String>),
     AddQueues(Box<AddedQueues>),
     PrepareBarriers(Vec<Reshaping>),
+    PrepareSpreads(Vec<Spread>),
+    /// Returns the number of queues that take the sends of this topic.
+    SentQueues(String),
     /// Gives the next topics of the barriers with this id their new queues. The answer is true after the last ones.
     SwitchTopics(u64),
     AdvanceBarriers {
@@ -150,6 +153,7 @@ impl Call {
             Self::Reconcile { .. } => Some("Reconcile"),
             Self::AddQueues(_)
             | Self::PrepareBarriers(_)
+            | Self::PrepareSpreads(_)
             | Self::SwitchTopics(_)
             | Self::AdvanceBarriers { .. }
             | Self::TrimTopic(_) => Some("ReshapeTopics"),
@@ -194,6 +198,7 @@ impl Call {
             | Self::Demands
             | Self::TopicNames { .. }
             | Self::Shapes(_)
+            | Self::SentQueues(_)
             | Self::Eras(_)
             | Self::NextCargo => true,
             _ => false,
@@ -336,6 +341,9 @@ pub enum Order {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct TopicShape {
     pub topic: Topic,
+    /// True if the whole broker group takes no sends, whatever the topic's permission says.
+    #[serde(default)]
+    pub is_closed: bool,
     /// The consumer groups that keep their progress in the topic.
     pub readers: Vec<String>,
     /// The consumer group and the client id of each broadcasting consumer that reads the topic, or has read it.

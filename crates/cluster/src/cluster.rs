@@ -24,7 +24,7 @@ use crate::scaling::{Follower, control, lift_barriers};
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Cluster {
-    pub brokers: Brokers,
+    pub brokers: Arc<Brokers>,
     follower: Follower,
     reconcilers: Reconcilers,
 }
@@ -32,7 +32,7 @@ pub struct Cluster {
 impl Cluster {
     pub fn new(node: Arc<Node>, members: Arc<dyn Members>) -> Self {
         Self {
-            brokers: Brokers::new(node, members),
+            brokers: Arc::new(Brokers::new(node, members)),
             follower: Follower::default(),
             reconcilers: Reconcilers::default(),
         }

@@ -71,8 +71,6 @@ pub trait MemberPort: Send + Sync {
     fn end_handover(&self) -> Outcome<'_, ()>;
     /// Completes the change that an earlier leader has announced in the journal.
     fn settle_journal(&self) -> Outcome<'_, ()>;
-    /// Gives these users the values that they have on another broker group, as an entry of the journal would.
-    fn copy_users<'a>(&'a self, source: &'a str, names: BTreeSet<String>) -> Outcome<'a, ()>;
 }
 
 #[derive(Clone)]

@@ -41,6 +41,10 @@ impl Node {
         self.layout.borrow().clone()
     }
 
+    pub fn is_retired(&self, broker: &str) -> bool {
+        self.layout().is_some_and(|layout| layout.groups.get(broker).is_some_and(|group| group.is_retired))
+    }
+
     /// Replaces this node's copy of the layout, unless that is newer. A layout that follows the settings orders nothing.
     pub fn publish_layout(&self, layout: Layout) {
         self.layout.send_if_modified(|known| {

@@ -25,7 +25,7 @@ use raftmq_message::kv::KvChange;
 use raftmq_raft::Group;
 use raftmq_remoting::Command;
 use raftmq_store::{Arrival, ArrivalListener};
-use raftmq_world::{Acceptor, Stream};
+use raftmq_world::Acceptor;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -33,6 +33,7 @@ use crate::group::broadcasters::BroadcasterName;
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
 use crate::group::leader::{RemoteLeader, track_contact};
+use crate::group::neighbours::LocalGroups;
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::transaction_checks::{self, TransactionReport};
@@ -80,6 +81,7 @@ pub fn start(
     state: State,
     views: Views,
     process: Arc<ProcessContext>,
+    local_groups: &LocalGroups,
 ) -> anyhow::Result<BrokerServer> {
     anyhow::ensure!(config.node_id > 0, "node id 0 is reserved for the leader: choose an id of 1 or more");
     let listen = |address| process.world.network.listen(address);
@@ -153,8 +155,13 @@ pub fn start(
             context.stats.sample(context.process.world.clock.local_ms())
         })
     }));
+    local_groups.add(&context);
     for acceptor in acceptors {
-        tasks.acceptors.push(raftmq_world::spawn(accept_clients(context.clone(), acceptor)));
+        tasks.acceptors.push(raftmq_world::spawn(accept_clients(
+            context.clone(),
+            local_groups.clone(),
+            acceptor,
+        )));
     }
     tracing::info!(
         %address, broker = context.config.broker_name, node_id = context.config.node_id,
@@ -164,30 +171,9 @@ pub fn start(
 }
 
 /// Accepts clients and serves each of them in a task of its own. Runs until the task is aborted.
-async fn accept_clients(context: Arc<GroupContext>, acceptor: Acceptor) {
+async fn accept_clients(context: Arc<GroupContext>, local_groups: LocalGroups, acceptor: Acceptor) {
     loop {
-        client_port::serve_client(&context, acceptor.next().await);
-    }
-}
-
-/// Serves a gRPC connection on a port that all brokers of a node share, until it ends. `brokers` returns the running ones.
-pub async fn serve_grpc(
-    brokers: impl Fn() -> Vec<BrokerServer> + Send + Sync + 'static,
-    stream: Stream,
-    peer: SocketAddr,
-) {
-    let groups = move || {
-        brokers()
-            .into_iter()
-            .map(|broker| broker.context)
-            .filter(|context| !context.replica.is_stopping())
-            .collect::<Vec<_>>()
-    };
-    let Some(home) = groups().into_iter().next() else { return };
-    if let Some(_permit) = home.process.connection_limit.try_admit(peer)
-        && let Some(_claim) = home.process.admit_connection(peer)
-    {
-        grpc::connection::serve(home, Some(Box::new(groups)), stream, peer).await;
+        client_port::serve_client(&context, local_groups.clone(), acceptor.next().await);
     }
 }
 
@@ -270,6 +256,11 @@ impl BrokerServer {
     /// Returns true if this member has reached a leader within the last seconds, and has its first users.
     pub fn is_serving(&self) -> bool {
         self.context.is_serving()
+    }
+
+    /// Returns false after a start or a failover, until every client has had time for its next heartbeat.
+    pub fn knows_all_clients(&self) -> bool {
+        self.context.in_contact_since.lock().elapsed() > limits::ROUTE_EXPIRY
     }
 
     /// Returns true if this member gets every change of its broker group's users.

@@ -50,9 +50,10 @@ mod reply;
 #[cfg(test)]
 mod tests;
 
-pub use broker_server::{BrokerServer, serve_grpc, start, vip_address};
+pub use broker_server::{BrokerServer, start, vip_address};
 pub use group::broadcasters::BroadcasterName;
 pub use group::config::BrokerConfig;
+pub use group::neighbours::LocalGroups;
 pub use group::other_groups::query_route;
 pub use group::process_context::{AdminHandler, ClusterNameServers, ProcessContext};
 pub use group::stand_in_users::StandInUsers;
@@ -60,6 +61,7 @@ pub use group::stats::BrokerStats;
 pub use group::transaction_checks::TransactionReport;
 pub use group::user_lookup::{UserLookup, UsersByGroup};
 pub use group::users::{Lockout, UserChangeError};
+pub use grpc::node_port::NodePort;
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;

@@ -251,6 +251,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
             mux.output.set_accepts_positions();
             if let Some(host) = command.ext.get(STORE_HOST_FIELD).and_then(|host| host.parse().ok()) {
                 mux.output.store_host.get_or_init(|| host);
+                context.store_hosts.lock().insert(member, host);
             }
         }
         MuxEvent::Command(command) if command.code == NAME_SERVER_ANNOUNCED => {

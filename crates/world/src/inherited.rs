@@ -6,13 +6,17 @@
 #![expect(clippy::disallowed_types, reason = "the operating system's network")]
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use listenfd::ListenFd;
+use socket2::SockRef;
 
 use crate::preserved_connections::{self, InheritedConnections};
+
+/// The length of the accept queue. It is long enough for all clients of a cluster to reconnect at once.
+pub(crate) const BACKLOG: u32 = 1024;
 
 static INHERITED_LISTENERS: OnceLock<Vec<InheritedListener>> = OnceLock::new();
 
@@ -58,21 +62,38 @@ pub fn unused_listeners() -> Vec<SocketAddr> {
 /// Returns true if the process was started with a socket for `address`. Clients can connect to it even while this process is not
 /// accepting connections.
 pub fn is_inherited(address: SocketAddr) -> bool {
-    INHERITED_LISTENERS
-        .get()
-        .into_iter()
-        .flatten()
-        .any(|inherited| includes_address(inherited.address, address))
+    find(address).is_some()
 }
 
 /// Returns a duplicate of the inherited socket for an address, if there is one. The original stays available, because a group
 /// member can restart within this process and listen again.
 pub(crate) fn listener(address: SocketAddr) -> io::Result<Option<TcpListener>> {
-    let mut inherited = INHERITED_LISTENERS.get().into_iter().flatten();
-    inherited
-        .find(|inherited| includes_address(inherited.address, address))
-        .map(InheritedListener::listener)
-        .transpose()
+    find(address).map(InheritedListener::listener).transpose()
+}
+
+fn find(address: SocketAddr) -> Option<&'static InheritedListener> {
+    INHERITED_LISTENERS.get()?.iter().find(|inherited| includes_address(inherited.address, address))
+}
+
+/// Makes an inherited socket refuse connections until it is dropped, although the parent process keeps the socket open.
+#[derive(Debug)]
+pub struct ClosedPort(&'static InheritedListener);
+
+impl ClosedPort {
+    /// Returns `None` if no socket was inherited for this address, or if the system does not close it.
+    pub fn new(address: SocketAddr) -> Option<Self> {
+        let inherited = find(address)?;
+        SockRef::from(&inherited.listener().ok()?).shutdown(Shutdown::Read).ok()?;
+        Some(Self(inherited))
+    }
+}
+
+impl Drop for ClosedPort {
+    /// The next process may be of a release that expects a listening socket.
+    fn drop(&mut self) {
+        // The next attempt to listen reports an error.
+        let _ = self.0.listener();
+    }
 }
 
 impl InheritedListener {
@@ -81,9 +102,13 @@ impl InheritedListener {
         Ok(Self { address: listener.local_addr()?, listener, is_used: AtomicBool::new(false) })
     }
 
-    /// Returns a duplicate of the listener, and marks the inherited one as used.
+    /// Returns a duplicate of the listener, which listens again if it was closed, and marks the inherited one as used.
     fn listener(&self) -> io::Result<TcpListener> {
         self.is_used.store(true, Ordering::Relaxed);
+        let socket = SockRef::from(&self.listener);
+        if !socket.is_listener()? {
+            socket.listen(BACKLOG.cast_signed())?;
+        }
         self.listener.try_clone()
     }
 }

@@ -63,7 +63,7 @@ pub use disk_layer::{DiskLayer, FileLayer};
 #[expect(deprecated, reason = "released programs use these names")]
 pub use former_names::{AfterCrash, Carried, Kept};
 pub use histogram::{Histogram, HistogramCounts};
-pub use inherited::{inherit_sockets, is_inherited, unused_listeners};
+pub use inherited::{ClosedPort, inherit_sockets, is_inherited, unused_listeners};
 pub use log_scope::{LogScope, in_current_scope, spawn};
 pub use mutation::Mutation;
 pub use network::{

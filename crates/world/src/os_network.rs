@@ -13,9 +13,6 @@ use crate::inherited;
 use crate::network::{Listener, Network, Stream};
 use crate::occupant::Occupant;
 
-/// The length of the accept queue. It is long enough for all clients of a cluster to reconnect at once.
-const BACKLOG: u32 = 1024;
-
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsNetwork;
 
@@ -88,7 +85,7 @@ impl Network for OsNetwork {
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    bound_socket(address)?.listen(BACKLOG)
+    bound_socket(address)?.listen(inherited::BACKLOG)
 }
 
 fn bound_socket(address: SocketAddr) -> io::Result<TcpSocket> {

@@ -114,10 +114,11 @@ fn backup_from_before_the_upgrade_gets_the_users_that_were_changed_since() {
         let output = cluster.succeed(1, command);
         output.lines().find(|line| line.contains(':') && !line.contains(' ')).unwrap().to_owned()
     };
-    let [kept, widened, replaced, removed] = ["kept", "widened", "renewed", "removed"]
+    let [kept, widened, replaced, removed, disabled] = ["kept", "widened", "renewed", "removed", "disabled"]
         .map(|name| token(&cluster, &format!("user add {name} --role own")));
     cluster.start(&[4]);
     cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    cluster.succeed(1, "user set disabled --enabled false --broker broker-b --yes");
     cluster.succeed(4, "backup backups --broker broker-b");
     cluster.binary = None;
     for node in 1..=4 {
@@ -126,6 +127,7 @@ fn backup_from_before_the_upgrade_gets_the_users_that_were_changed_since() {
     }
     wait_until("the end of the upgrade", || cluster.run(1, "cluster finish-upgrade --yes").0 == 0);
     cluster.succeed(1, "user set widened --allow Topic:Orders=Pub --yes");
+    cluster.succeed(1, "user set disabled --allow Topic:Orders=Pub --yes");
     cluster.succeed(1, "user remove removed --yes");
     let renewed = token(&cluster, "user set renewed --new-secret --yes");
 
@@ -135,7 +137,7 @@ fn backup_from_before_the_upgrade_gets_the_users_that_were_changed_since() {
     cluster.start(&[4]);
     let is_accepted = |token: &String| broker_code(cluster.client_address(4, 10_921), token) == ACCEPTED;
     wait_until("the logins", || {
-        assert!(!is_accepted(&replaced) && !is_accepted(&removed));
+        assert!(![&replaced, &removed, &disabled].into_iter().any(is_accepted));
         [&kept, &widened, &renewed].into_iter().all(is_accepted)
     });
 }

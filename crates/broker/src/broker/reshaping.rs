@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_message::RecordView;
 use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
@@ -15,6 +16,7 @@ use crate::consume::owed::{Backlog, LiteLag, is_bound};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::perm;
+use crate::queue::QueueKind;
 use crate::queue::reader::QueueReader;
 use crate::state::{
     Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, Era, NewQueue, Reshaping, Stage, Topic,
@@ -45,6 +47,30 @@ impl<C: Connection> Broker<C> {
                 || self.locks.has_locks(group)
         });
         groups
+    }
+
+    /// Returns the number of messages at the end of a queue that a consumer has pulled past, if no filter of its consumer group
+    /// matches any of them. A lite pull consumer never commits these. May block on the disk.
+    pub fn unwanted_tail(&self, group: &str, topic: &str, backlog: &Backlog) -> u64 {
+        let mut tail = backlog.next..backlog.max_offset;
+        let has_passed = |client: &Client<C>| {
+            let pulled = self.traffic().pulled_offset(group, topic, backlog.queue_id, client.connection.id());
+            pulled >= Some(tail.end.cast_signed())
+        };
+        if tail.is_empty()
+            || QueueKind::of_topic(topic) != QueueKind::Ordinary
+            || !self.clients.consumer_clients(group).iter().any(has_passed)
+        {
+            return 0;
+        }
+        let rivals = self.gate.rivals(group, topic);
+        let family = self.replica.state().lanes.family_of(group);
+        let is_unwanted = |record: RecordView<'_>| {
+            !rivals.iter().any(|rival| rival.wants(family.as_deref(), &record, &mut 0))
+        };
+        let reader = QueueReader::new(&self.replica, topic, backlog.queue_id);
+        let is_unwanted_at = |offset: u64| matches!(reader.unexpired_message(offset), Ok(Some(slice)) if RecordView::parse(&slice).is_ok_and(is_unwanted));
+        if !rivals.is_empty() && tail.all(is_unwanted_at) { backlog.max_offset - backlog.next } else { 0 }
     }
 
     /// Returns the topic, the id and the end of each queue that has messages and takes no more sends.
@@ -190,6 +216,9 @@ impl<C: Connection> Broker<C> {
     /// # Errors
     /// This member is not the leader.
     pub async fn advance_barriers(&self, id: u64, stage: Stage) -> Result<(), Error> {
+        if stage > Stage::Switched {
+            self.cancel_unswitched_spreads(id).await?;
+        }
         for next in [Stage::Switched, Stage::Renewed, Stage::Closed].into_iter().filter(|next| *next <= stage)
         {
             let barriers = self.replica.state().barriers.all();
@@ -253,7 +282,10 @@ impl<C: Connection> Broker<C> {
                 return Ok(false);
             }
             let first_later = QueueReader::new(replica, name, queue_id).offset_from(end)?;
-            if Backlog::replicated(replica, group, name, queue_id).lag_below(first_later) > 0 {
+            let backlog = Backlog::replicated(replica, group, name, queue_id);
+            if backlog.in_flight_below(first_later) > 0
+                || backlog.lag_below(first_later) > 0 && self.unwanted_tail(group, name, &backlog) == 0
+            {
                 return Ok(false);
             }
         }

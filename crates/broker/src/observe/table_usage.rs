@@ -329,6 +329,13 @@ fn measure_soft_limits(state: &State, limits: TableLimits) -> Vec<TableUsage> {
             remedy: "start or delete the consumer groups that are behind in resized topics",
         },
         TableUsage {
+            label: "spreads",
+            what: "topics whose queues on all broker groups are stored",
+            count: state.spreads.count(),
+            limit: Some(limits.topics),
+            remedy: "delete unused topics",
+        },
+        TableUsage {
             label: "carried_records",
             what: "records of carried messages",
             count: state.carried.parcel_count(),

@@ -34,7 +34,7 @@ pub enum Stage {
     Prepared,
     /// The name servers have the new routes.
     Switched,
-    /// All producers have the new routes.
+    /// All producers have the new routes. The gRPC sends of the message groups that move wait for the next stage.
     Renewed,
     /// The last send of the mixed era is in the log.
     Closed,

@@ -398,7 +398,15 @@ fn changes() -> Vec<(&'static str, Change)> {
             "records proposed",
             change::<Records>(RecordCommand::Propose(sample_records(Scope::Only("b".into())))),
         ),
+        ("spread added", change::<Spreads>(NamedCommand::Add { value: Spread::default(), max: 1 })),
+        ("spread deleted", change::<Spreads>(NamedCommand::Delete { name: String::new() })),
+        ("spread put", change::<Spreads>(NamedCommand::Put(sample_spread()))),
     ]
+}
+
+fn sample_spread() -> Spread {
+    let [former, queues, next] = [1, 2, 3].map(|count| SentQueues::from_iter([("b".into(), count)]));
+    Spread { topic: "T".into(), queues, former, next: Some(NextQueues { barrier: 4, queues: next }) }
 }
 
 fn sample_records(scope: Scope) -> Vec<Record> {
@@ -562,7 +570,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        27,
+        28,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

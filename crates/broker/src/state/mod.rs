@@ -38,6 +38,7 @@
 //! | [`Broadcasters`] | 32 | the broadcasting consumers that run or have run, with their topics |
 //! | [`LevelRecalls`] | 33 | the messages with a delay level that an operator has cancelled |
 //! | [`Records`] | 34 | the users, settings, topics and consumer groups that operators want the cluster to have |
+//! | [`Spreads`] | 35 | the queues that topics have on all broker groups |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -93,6 +94,7 @@ mod request_modes;
 mod rescues;
 mod reset_floors;
 mod retry_cutoffs;
+mod spreads;
 mod topics;
 mod unfinished_upgrade;
 mod unused_groups;
@@ -159,6 +161,7 @@ pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
 pub use rescues::Rescues;
 pub use reset_floors::{FloorCommand, ResetFloors};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
+pub use spreads::{NextQueues, OrderKey, SentQueues, Spread, Spreads};
 pub(crate) use topics::DEDUP_WINDOW_MS;
 pub use topics::{
     FilterType, MESSAGE_TYPE, MessageType, RESERVE_TIME, RETENTION_MS, Topic, TopicCommand, Topics,
@@ -207,6 +210,7 @@ pub struct State {
     pub handover: Arc<Handover>,
     pub journal: Arc<Journal>,
     pub records: Arc<Records>,
+    pub spreads: Arc<Spreads>,
     pub deferred: Arc<Deferred>,
     pub reset_floors: Arc<ResetFloors>,
     pub deployments: Arc<Deployments>,
@@ -226,6 +230,7 @@ impl Default for State {
         let carried = Arc::new(Carried::new(recalls.clone()));
         let pops = Arc::new(Pops::new(offsets.clone(), carried.clone()));
         let archived = Arc::<Archived>::default();
+        let spreads = Arc::<Spreads>::default();
         Self {
             removals: Arc::new(Removals::new(
                 topics.clone(),
@@ -233,6 +238,7 @@ impl Default for State {
                 locks.clone(),
                 pops.clone(),
                 archived.clone(),
+                spreads.clone(),
             )),
             deferred: offsets.deferred.clone(),
             reset_floors: Arc::default(),
@@ -263,6 +269,7 @@ impl Default for State {
             handover: Arc::default(),
             journal: Arc::default(),
             records: Arc::default(),
+            spreads,
         }
     }
 }
@@ -282,6 +289,16 @@ impl State {
     pub fn handover_name(&self, topic: &str) -> String {
         let generation = self.removals.recent.generation(topic);
         generation.map_or_else(|| topic.to_owned(), |generation| format!("{topic}#{generation}"))
+    }
+
+    /// Returns the spread of a topic as it holds now. It has next queues only while their barrier is open.
+    pub fn spread_of(&self, topic: &str) -> Option<Arc<Spread>> {
+        let stored = self.spreads.get(topic)?;
+        Some(if stored.stage(&self.barriers) == Some(Stage::Closed) {
+            stored.completed().into()
+        } else {
+            stored
+        })
     }
 
     /// Returns the number of entries in [`RecentDeletions`].
@@ -324,6 +341,7 @@ impl State {
             .with(self.broadcasters.clone())
             .with(self.level_recalls.clone())
             .with(self.records.clone())
+            .with(self.spreads.clone())
     }
 }
 

@@ -13,6 +13,7 @@ use super::named::NamedCommand;
 use super::offsets::Offsets;
 use super::pops::Pops;
 use super::recent_deletions::RecentDeletions;
+use super::spreads::Spreads;
 use super::topics::Topics;
 
 /// A command that removes entries from several tables.
@@ -37,6 +38,7 @@ pub struct Removals {
     locks: Arc<Locks>,
     pops: Arc<Pops>,
     archived: Arc<Archived>,
+    spreads: Arc<Spreads>,
     pub recent: Arc<RecentDeletions>,
 }
 
@@ -48,8 +50,9 @@ impl Removals {
         locks: Arc<Locks>,
         pops: Arc<Pops>,
         archived: Arc<Archived>,
+        spreads: Arc<Spreads>,
     ) -> Self {
-        Self { recent: offsets.deletions.clone(), topics, offsets, locks, pops, archived }
+        Self { recent: offsets.deletions.clone(), topics, offsets, locks, pops, archived, spreads }
     }
 
     fn forget_consumers_of(&self, topic: &str) {
@@ -76,6 +79,10 @@ impl Table for Removals {
         match command {
             Removal::Topic(topic) => {
                 self.topics.remove(&topic);
+                // Any removal would give the table an image, which an earlier release cannot read.
+                if self.spreads.has(&topic) {
+                    self.spreads.remove(&topic);
+                }
                 self.archived.catalog.forget_topic(&topic);
                 self.forget_consumers_of(&topic);
             }

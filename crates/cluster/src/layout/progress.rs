@@ -66,6 +66,10 @@ impl Memory {
         let reason = match running.report.take() {
             Some(JobReport::Done) => return Ends(StepState::Done),
             _ if change.is_cancelled && !must_go_on => return Ends(StepState::Cancelled),
+            // The switch is made, and a lost name server can be decommissioned only after this change.
+            Some(JobReport::Waits(_)) if change.is_cancelled && now > start + PATIENCE => {
+                return Ends(StepState::Done);
+            }
             _ if let Some((_, clients)) = wait.filter(|_| now < start) => {
                 return Waits(tr_all!("layout-for-s", clients, seconds));
             }

@@ -245,7 +245,7 @@ impl Layout {
     }
 
     /// Returns the time within which all clients renew their routes.
-    pub(crate) fn route_seconds(&self) -> u64 {
+    pub fn route_seconds(&self) -> u64 {
         self.nodes.values().map(|node| node.drain_seconds).max().unwrap_or(0)
     }
 

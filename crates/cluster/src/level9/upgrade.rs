@@ -1,10 +1,8 @@
 //! Takes a cluster from the journal to records. No record is made of what exists, so no difference between broker groups changes.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
 use raftmq_api::{FinishUpgrade, Problem};
-use raftmq_broker::state::{Records, SubjectKind};
+use raftmq_broker::state::Records;
 use tokio::time::timeout;
 
 use super::journal::HOME_PATIENCE;
@@ -12,9 +10,8 @@ use crate::brokers::Brokers;
 use crate::call::Call;
 use crate::circle::Circle;
 use crate::layout::Membership;
-use crate::logins::Hearsay;
 use crate::member::Member;
-use crate::records::{Reach, View, roster, unavailable};
+use crate::records::{Reach, roster, unavailable};
 
 /// Returns true if the cluster uses records. The leader of the home decides that, as soon as all broker groups can store them and
 /// have reached the end of the journal.
@@ -57,33 +54,12 @@ pub(crate) async fn end_journal(brokers: &Brokers, leader: &Member) -> Result<bo
     Ok(true)
 }
 
-/// A backup of 0.4.0 cannot store records. If its cluster has left that release for good, the restored broker group follows, once it
-/// has reached the end of the journal.
-pub(crate) async fn finish_upgrade_if_restored(brokers: &Brokers, leader: &Member) -> Result<(), Problem> {
-    let circle = Circle::of(&brokers.node);
-    let is_restored = leader.restored_ms().is_some() && !leader.is_copy() && leader.follows_users();
-    let source = [&circle.home].into_iter().chain(&circle.followers).find(|name| *name != leader.name());
-    let Some(source) = source.filter(|_| is_restored) else { return Ok(()) };
-    let mut heard = Hearsay::default();
-    heard.hear(brokers, leader.name()).await;
-    if !roster::is_upgraded(heard.records(), &circle.home) {
-        return Ok(());
-    }
-    let end: Option<u64> =
-        brokers.call(&brokers.directory(false).await, &circle.home, &Call::Followed).await?;
+/// Finishes the upgrade of a restored broker group, once it has reached the end of the journal.
+pub(crate) async fn finish_upgrade(brokers: &Brokers, leader: &Member) -> Result<(), Problem> {
+    let directory = brokers.directory(false).await;
+    let end: Option<u64> = brokers.call(&directory, &Circle::of(&brokers.node).home, &Call::Followed).await?;
     if leader.can_follow_journal() && Some(leader.state().journal.followed()) < end {
         return Ok(());
-    }
-    // The check of restored users has disabled those that have changed, and a record of another value would not enable them.
-    let users = leader.state().users.directory();
-    let was_changed_on_both = |name: &&String| {
-        let records = |broker: &str| View::new(heard.records(), broker).of(&SubjectKind::User.named(*name));
-        !records(source).is_empty() && records(source) == records(leader.name())
-    };
-    let disabled = users.users().filter(|user| !user.is_enabled).map(|user| &user.name);
-    let changed: BTreeSet<_> = disabled.filter(was_changed_on_both).cloned().collect();
-    if !changed.is_empty() {
-        leader.copy_users(source, changed).await?;
     }
     leader.act(FinishUpgrade { broker: leader.name().to_owned() }.into(), Reach::Own).await.map(drop)
 }

@@ -74,7 +74,7 @@ impl Reconciler<'_> {
     pub(crate) async fn take_round(&self) -> Result<(), Problem> {
         let Self { brokers, member, memory } = self;
         if !member.recorder().is_enabled() {
-            return level9::finish_upgrade_if_restored(brokers, member).await;
+            return self.finish_upgrade_if_restored().await;
         }
         let is_alone = !member.knows_others()
             && !Circle::of(&brokers.node).has_others
@@ -241,6 +241,23 @@ impl Reconciler<'_> {
             self.apply_pending().await?;
         }
         Box::pin(seed(&peers, self.member, broker, generation)).await
+    }
+
+    /// A backup of 0.4.0 cannot store records. If its cluster has left that release for good, the restored broker group follows.
+    async fn finish_upgrade_if_restored(&self) -> Result<(), Problem> {
+        if self.member.restored_ms().is_none() || self.member.is_copy() || !self.member.follows_users() {
+            return Ok(());
+        }
+        let peers = Peers::find(self.brokers).await;
+        for name in peers.listed().filter(|name| *name != self.member.name()) {
+            let pages =
+                peers.fetch(name, RecordQuery { is_for_logins: true, ..RecordQuery::default() }).await;
+            let upgrade = SubjectKind::Upgrade.named(&peers.circle.home);
+            if pages.iter().flat_map(|page| &page.records).any(|record| record.subject == upgrade) {
+                return level9::finish_upgrade(self.brokers, self.member).await;
+            }
+        }
+        Ok(())
     }
 
     /// Answers [`Call::Record`]. Returns `None` while the cluster uses the journal.

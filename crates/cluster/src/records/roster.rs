@@ -85,6 +85,11 @@ pub(crate) fn services(set: &RecordSet, since: u64) -> BTreeMap<String, bool> {
     records.map(|record| (record.subject.name.clone(), record.value == [1])).collect()
 }
 
+/// Returns false for a broker group that was drained or given up, and `None` for RocketMQ or an unfinished upgrade.
+pub fn is_in_service(set: &RecordSet, broker: &str) -> Option<bool> {
+    set.of_field(&SubjectKind::Broker.named(broker), SERVICE).next().map(|record| record.value == [1])
+}
+
 /// Returns the record about a listed broker that has given no records. It may be RocketMQ or an earlier release.
 pub(crate) fn sighting(broker: &str, version: u64) -> Record {
     about(broker, version, SIGHTED, &[])
@@ -98,7 +103,7 @@ pub fn without_records(set: &RecordSet, before: u64) -> BTreeSet<String> {
     silent.map(|record| record.subject.name.clone()).collect()
 }
 
-pub(crate) fn has_others(set: &RecordSet, own: &str) -> bool {
+pub fn has_others(set: &RecordSet, own: &str) -> bool {
     set.of_kind(SubjectKind::Broker).any(|record| record.subject.name != own && record.field != SIGHTED)
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::state::{Barrier, Era, Stage};
 use tokio::time::{Instant, sleep};
@@ -48,7 +49,10 @@ async fn take_round(brokers: &Brokers, leader: &Member, barriers: Vec<Arc<Barrie
     }
     let open = barriers.iter().filter(|barrier| barrier.stage < Stage::Closed);
     for id in open.map(|barrier| barrier.reshaping.id).collect::<BTreeSet<_>>() {
-        if is_abandoned(brokers, leader, id) {
+        let of_change: Vec<_> = barriers.iter().filter(|barrier| barrier.reshaping.id == id).collect();
+        // Sends wait in this stage, so it must not last until the home has a new leader.
+        let is_closing = of_change.iter().any(|barrier| barrier.stage == Stage::Renewed);
+        if is_abandoned(brokers, leader, id) || is_closing && renew_peers(brokers, id, &of_change).await {
             leader.advance_barriers(id, Stage::Closed).await?;
         }
     }
@@ -61,14 +65,24 @@ async fn take_round(brokers: &Brokers, leader: &Member, barriers: Vec<Arc<Barrie
     outcome
 }
 
+/// Returns true if all other broker groups of these barriers have reached [`Stage::Renewed`].
+async fn renew_peers(brokers: &Brokers, id: u64, barriers: &[&Arc<Barrier>]) -> bool {
+    let directory = brokers.directory(true).await;
+    let call = Call::AdvanceBarriers { id, stage: Stage::Renewed };
+    let peers: BTreeSet<_> = barriers.iter().flat_map(|barrier| &barrier.reshaping.peers).collect();
+    join_all(peers.iter().map(|peer| brokers.execute(&directory, peer, &call)))
+        .await
+        .iter()
+        .all(Result::is_ok)
+}
+
 /// Returns true if the change with this id has ended, or was lost in a restore, although the broker group stays.
 fn is_abandoned(brokers: &Brokers, leader: &Member, id: u64) -> bool {
     let node = &brokers.node;
     let Some(layout) = node.layout() else {
         return node.world.clock.now_ms().cast_unsigned() > id + FIRST_LAYOUT_MS;
     };
-    let is_retired = layout.groups.get(leader.name()).is_some_and(|group| group.is_retired);
-    layout.revision >= id && !layout.runs_job(id) && !is_retired
+    layout.revision >= id && !layout.runs_job(id) && !node.is_retired(leader.name())
 }
 
 /// Lets each consumer group consume the first era that it has not consumed on all broker groups.
@@ -102,10 +116,9 @@ async fn release(
             Some(known) => known,
             None => directory.insert(brokers.directory(false).await),
         };
-        let layout = brokers.node.layout();
-        let is_retired =
-            layout.is_some_and(|layout| layout.groups.get(peer).is_some_and(|group| group.is_retired));
-        if !is_retired && (directory.addresses.contains_key(peer) || !directory.is_complete) {
+        if !brokers.node.is_retired(peer)
+            && (directory.addresses.contains_key(peer) || !directory.is_complete)
+        {
             let eras = brokers.call(directory, peer, &query(&readers)).await?;
             lower(&mut readers, eras);
         }

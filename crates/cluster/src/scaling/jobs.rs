@@ -16,6 +16,7 @@ use super::home::Home;
 use super::shapes::Shapes;
 use crate::call::{AddedQueues, Call, Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
 use crate::layout::{Aim, Job, JobReport, Phase, Reshape};
+use crate::records::roster;
 
 /// One round of a handover copies messages for this long, and then looks whether the change was cancelled.
 const COPYING_TIME_MAX: Duration = Duration::from_secs(2);
@@ -23,7 +24,7 @@ const COPYING_TIME_MAX: Duration = Duration::from_secs(2);
 impl Home<'_> {
     pub(super) async fn run_job(&self, job: &Job) -> JobReport {
         let waits_for = match job {
-            Job::Reshape(reshape, phase) => self.reshape(reshape, *phase).await.map(|()| None),
+            Job::Reshape(reshape, phase) => Box::pin(self.reshape(reshape, *phase)).await,
             Job::Trim { topic, brokers } => self.trim(topic, brokers).await,
             Job::HandOver(reshape) => Box::pin(self.hand_over(reshape)).await,
         };
@@ -34,24 +35,40 @@ impl Home<'_> {
         }
     }
 
-    async fn reshape(&self, reshape: &Reshape, phase: Phase) -> Result<(), Problem> {
-        let id = reshape.id;
-        let on_one = async |broker: &String| match phase {
-            Phase::Switch => loop {
-                if self.call(broker, &Call::SwitchTopics(id)).await? {
-                    return Ok(());
-                }
-            },
-            _ => self.tell(broker, Call::AdvanceBarriers { id, stage: Stage::Closed }).await,
-        };
+    /// Returns what the phase waits for.
+    async fn reshape(&self, reshape: &Reshape, phase: Phase) -> Result<Option<Translated>, Problem> {
         match phase {
-            Phase::AddQueues => Box::pin(self.add_queues(reshape)).await.map(drop),
-            Phase::Prepare { .. } => Box::pin(self.prepare(reshape)).await,
-            // The broker groups switch at the same time, so that routes in between exist only for a moment.
-            Phase::Switch | Phase::Close { .. } => {
-                join_all(reshape.brokers.iter().map(on_one)).await.into_iter().collect()
-            }
+            Phase::AddQueues | Phase::Prepare { .. } => drop(Box::pin(self.add_queues(reshape)).await?),
+            Phase::Switch => self.switch(reshape).await?,
+            Phase::Close { .. } => return self.close(reshape).await.map(|()| None),
         }
+        let waits_for = Box::pin(self.publish_routes(reshape, phase)).await?;
+        if waits_for.is_none() && matches!(phase, Phase::Prepare { .. }) {
+            Box::pin(self.prepare(reshape)).await?;
+        }
+        Ok(waits_for)
+    }
+
+    /// The broker groups switch at the same time, so that routes in between exist only for a moment.
+    async fn switch(&self, reshape: &Reshape) -> Result<(), Problem> {
+        let on_one = async |broker: &String| {
+            while !self.call::<bool>(broker, &Call::SwitchTopics(reshape.id)).await? {}
+            Ok(())
+        };
+        join_all(reshape.brokers.iter().map(on_one)).await.into_iter().collect()
+    }
+
+    /// A message group may enter its new queue only when no broker group stores it in the old one any more. Its sends wait in
+    /// between, so the first round only checks that all broker groups answer.
+    async fn close(&self, reshape: &Reshape) -> Result<(), Problem> {
+        for stage in [Stage::Switched, Stage::Renewed, Stage::Closed] {
+            let advance = |broker| self.tell(broker, Call::AdvanceBarriers { id: reshape.id, stage });
+            join_all(reshape.brokers.iter().map(String::as_str).map(advance))
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+        }
+        Ok(())
     }
 
     async fn tell(&self, broker: &str, call: Call) -> Result<(), Problem> {
@@ -94,7 +111,6 @@ impl Home<'_> {
     }
 
     async fn prepare(&self, reshape: &Reshape) -> Result<(), Problem> {
-        self.add_queues(reshape).await?;
         let mut after = String::new();
         while let Some(topics) = self.next_shapes(reshape, &mut after).await? {
             let mut by_broker = BTreeMap::<_, Vec<_>>::new();
@@ -104,6 +120,28 @@ impl Home<'_> {
             for (broker, reshapings) in by_broker {
                 self.tell(&broker, Call::PrepareBarriers(reshapings)).await?;
             }
+            self.prepare_spreads(reshape, &topics).await?;
+        }
+        Ok(())
+    }
+
+    /// A topic on one broker group needs none, because its barrier alone keeps the order.
+    async fn prepare_spreads(&self, reshape: &Reshape, topics: &[Shapes]) -> Result<(), Problem> {
+        let own = self.brokers.running(&self.name);
+        let is_upgraded = |broker: &String| {
+            own.iter().any(|own| own.records(|set| roster::is_in_service(set, broker).is_some()))
+        };
+        let mut by_broker = BTreeMap::<_, Vec<_>>::new();
+        for shapes in topics.iter().filter(|shapes| shapes.0.len() > 1 && shapes.changes(reshape)) {
+            if shapes.0.keys().all(is_upgraded) && !self.has_foreign_queues(shapes).await {
+                shapes
+                    .0
+                    .keys()
+                    .for_each(|broker| by_broker.entry(broker).or_default().push(shapes.spread(reshape)));
+            }
+        }
+        for (broker, spreads) in by_broker {
+            self.tell(broker, Call::PrepareSpreads(spreads)).await?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@
 //! | `operations` | shows the layout, and begins or cancels a change |
 //! | `controller` | takes the steps of the running change, on the node that leads the home |
 //! | `topic_plans`, `jobs`, `shapes` | plan and take the steps that move topics and messages |
+//! | `routes` | waits until the name servers give out the result of such a step |
 //! | `barriers` | lets orderly consumers go on after such steps |
 //! | `follower` | enters this node in the layout, and keeps this node's copy current |
 
@@ -15,6 +16,7 @@ mod follower;
 mod home;
 mod jobs;
 mod operations;
+mod routes;
 mod shapes;
 mod topic_plans;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use raftmq_api::Problem;
-use raftmq_broker::state::Reshaping;
+use raftmq_broker::state::{NextQueues, Reshaping, Spread};
 
 use super::home::Home;
 use crate::call::{Call, TopicShape};
@@ -46,10 +46,27 @@ impl Shapes {
         let readers: BTreeSet<_> = self.0.values().flat_map(|shape| shape.readers.clone()).collect();
         Some(TopicShape {
             topic: self.0.get(model)?.topic.clone(),
+            is_closed: false,
             readers: readers.into_iter().collect(),
             broadcasters: self.0.values().flat_map(|shape| shape.broadcasters.clone()).collect(),
             definitions: self.0.values().flat_map(|shape| shape.definitions.clone()).collect(),
         })
+    }
+
+    pub(super) fn topic(&self) -> &str {
+        self.0.values().next().map_or("", |shape| &shape.topic.name)
+    }
+
+    /// Returns the queues of gRPC producers before and after a change.
+    pub(super) fn spread(&self, reshape: &Reshape) -> Spread {
+        let open = || self.0.iter().filter(|(_, shape)| !shape.is_closed).map(|(broker, _)| broker);
+        let next = open().map(|broker| (broker.clone(), self.after(reshape, broker))).collect();
+        Spread {
+            topic: self.topic().to_owned(),
+            queues: open().map(|broker| (broker.clone(), self.before(broker))).collect(),
+            next: Some(NextQueues { barrier: reshape.id, queues: next }),
+            ..Spread::default()
+        }
     }
 
     /// Returns each broker group's part in a change.

@@ -12,6 +12,13 @@ use super::shapes::Shapes;
 use crate::call::{Call, Laggard, Remains};
 use crate::layout::{Aim, Job, Reshape, Survey, no_leader};
 
+/// The official clients renew their routes at this interval.
+const CLIENT_ROUTE_SECONDS: u64 = 30;
+
+fn short_wait_note(seconds: u64) -> Option<String> {
+    (seconds < CLIENT_ROUTE_SECONDS).then(|| tr!("layout-drain-is-shorter-than-routes", seconds))
+}
+
 fn single_producer_note() -> String {
     tr!("layout-orderly-consumers-keep-order-in")
 }
@@ -130,6 +137,7 @@ impl Home<'_> {
         let mut plan = TopicPlan::default();
         if shapes.changes(&reshape) {
             plan.notes.push(order_note(&shapes, &reshape, survey.layout.route_seconds()));
+            plan.notes.extend(short_wait_note(survey.layout.route_seconds()));
             plan.jobs = reshape.jobs(adds_queues, survey.layout.route_seconds());
         }
         if !trimmed.is_empty() {
@@ -173,6 +181,7 @@ impl Home<'_> {
             plan.jobs.extend(bequest.clone().jobs(true, seconds));
         }
         if left > 0 {
+            plan.notes.extend(short_wait_note(seconds));
             plan.jobs.extend(leave.jobs(false, seconds));
         }
         plan.jobs.push(Job::HandOver(bequest));

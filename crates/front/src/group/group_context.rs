@@ -1,5 +1,7 @@
 //! The state that all request handlers of one Raft group share: the broker, its connections and its counters.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -27,6 +29,7 @@ use crate::group::refusal_log::RefusalLog;
 use crate::group::registration_status::{RegistrationStatus, broker_id};
 use crate::group::stats::{BrokerStats, Stats};
 use crate::group::subscription_refreshes::SubscriptionRefreshes;
+use crate::group::survey_times::SurveyTimes;
 use crate::limits::{
     CONNECTION_IDLE_TIMEOUT, ORDERED_ARCHIVE_WAIT_MAX, ORDERED_ARCHIVE_WAIT_WINDOW, OVERLOAD_LATENCY_MIN,
     OVERLOAD_REPORT_TIME, with_reserves,
@@ -55,10 +58,15 @@ pub(crate) struct GroupContext {
     pub(crate) refusal_log: RefusalLog,
     pub(crate) registration_status: RegistrationStatus,
     pub(crate) other_groups: OtherGroups,
+    pub(crate) survey_times: SurveyTimes,
+    /// The store host that each other member has announced, by node.
+    pub(crate) store_hosts: Mutex<BTreeMap<u64, SocketAddr>>,
     pub(crate) late_starts: LateStarts,
     /// Exclusive groups share these locks, by the hash of their names; see `grpc/lite_relay.rs`.
     pub(crate) lite_relay_turns: [tokio::sync::Mutex<()>; 32],
     pub(crate) contact: tokio::sync::watch::Sender<Contact>,
+    /// The time at which this member has started, or has last found a leader again.
+    pub(crate) in_contact_since: Mutex<Instant>,
     pub(crate) stats: Stats,
     /// Sends, and acknowledgements of gRPC clients, that are not answered yet.
     pub(crate) open_sends: Arc<InFlightOperations>,
@@ -133,6 +141,9 @@ impl GroupContext {
             refusal_log: RefusalLog::default(),
             registration_status: RegistrationStatus::new(&config.namesrv),
             other_groups: OtherGroups::default(),
+            survey_times: SurveyTimes::default(),
+            in_contact_since: Instant::now().into(),
+            store_hosts: Mutex::default(),
             late_starts: LateStarts::default(),
             lite_relay_turns: Default::default(),
             contact: tokio::sync::watch::Sender::new(Contact::Starting),

@@ -184,6 +184,7 @@ pub(crate) async fn track_contact(context: Arc<GroupContext>) {
             publish(Contact::CutOff);
             wait_for_reach(&context, true).await;
         }
+        *context.in_contact_since.lock() = Instant::now();
         publish(Contact::Recent);
         wait_for_reach(&context, false).await;
     }

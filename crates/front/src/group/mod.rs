@@ -17,6 +17,8 @@
 //! | `logins`, `stand_in_users` | the users with which a member checks logins |
 //! | `metadata` | changes topics and consumer groups, and tells name servers and consumers |
 //! | `operator_calls` | passes queries and actions to the operators' service |
+//! | `neighbours` | the other broker groups, in this process and in the cluster |
+//! | `spread_surveys`, `survey_times` | keep the stored queues that a topic has on all broker groups current |
 //! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
@@ -48,6 +50,7 @@ pub(crate) mod leader;
 mod lite_subscriptions;
 pub(crate) mod logins;
 mod metadata;
+pub(crate) mod neighbours;
 pub(crate) mod operator_calls;
 pub(crate) mod other_groups;
 pub(crate) mod process_context;
@@ -59,10 +62,12 @@ pub(crate) mod refusal_log;
 pub(crate) mod registration_status;
 mod restored_users;
 pub(crate) mod runtime_keys;
+pub(crate) mod spread_surveys;
 pub(crate) mod stand_in_users;
 pub(crate) mod stats;
 pub(crate) mod submission;
 pub(crate) mod subscription_refreshes;
+pub(crate) mod survey_times;
 pub(crate) mod transaction_checks;
 pub(crate) mod user_lookup;
 pub(crate) mod users;

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use raftmq_cluster::brokers::Brokers;
 use raftmq_remoting::{Command, ConnectionPool, OtherProtocolLog};
 use raftmq_world::{ConnectionLimit, LimitPolicy, Stream, World, WriteHalf};
 use tokio::sync::Semaphore;
@@ -21,6 +22,7 @@ use crate::limits::{
 };
 use crate::network::channel::Channel;
 use crate::network::gauge::Gauge;
+use crate::network::grpc_connection::GrpcConnection;
 use crate::network::mux::{MuxReader, MuxSession};
 use crate::network::shares::{Budget, Claim, Holder, Shares};
 use crate::reply::Refusal;
@@ -61,6 +63,7 @@ pub struct ProcessContext {
     /// Log of the clients that do not speak the remoting protocol.
     pub(crate) other_protocols: OtherProtocolLog,
     pub(crate) admin_handler: OnceLock<AdminHandler>,
+    brokers: OnceLock<Weak<Brokers>>,
     user_lookup: UserLookup,
     name_servers: Mutex<ClusterNameServers>,
     next_connection: AtomicU64,
@@ -86,6 +89,7 @@ impl ProcessContext {
             shares: Shares::new(&limits),
             other_protocols: OtherProtocolLog::default(),
             admin_handler: OnceLock::new(),
+            brokers: OnceLock::new(),
             user_lookup: UserLookup::new(world.network.clone()),
             name_servers: Mutex::default(),
             // Ids start at 1 because 0 is reserved. A forwarded client's id includes the id of the member connection that it came
@@ -118,6 +122,16 @@ impl ProcessContext {
     /// Sets the handler of other nodes' queries and actions. Only the first call has an effect.
     pub fn set_admin_handler(&self, handler: AdminHandler) {
         self.admin_handler.get_or_init(|| handler);
+    }
+
+    /// Sets the way to the other broker groups of the cluster. Only the first call has an effect.
+    pub fn set_brokers(&self, brokers: &Arc<Brokers>) {
+        self.brokers.get_or_init(|| Arc::downgrade(brokers));
+    }
+
+    /// Returns `None` while the node starts or stops.
+    pub(crate) fn brokers(&self) -> Option<Arc<Brokers>> {
+        self.brokers.get()?.upgrade()
     }
 
     /// Returns a refusal if `bytes` more bytes of unanswered messages would exceed `Limits::bytes_in_flight`
@@ -181,6 +195,16 @@ impl ProcessContext {
         let account = Shares::new(&limits).account(Holder::Address(nobody.ip()));
         let output = Channel::new(id, nobody, writer, &limits, account);
         MuxSession::new(Arc::new(output), reader)
+    }
+
+    pub(crate) fn open_grpc_connection(&self, peer: SocketAddr, is_encrypted: bool) -> Arc<GrpcConnection> {
+        Arc::new(GrpcConnection::new(
+            self.next_connection_id(),
+            peer,
+            is_encrypted,
+            &self.limits,
+            self.shares.clone(),
+        ))
     }
 
     /// Creates the [`Channel`] through which replies are written to a new client connection.

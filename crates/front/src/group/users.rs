@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use raftmq_access::{
     AccessControl, AclKey, Action, Actions, Directory, DirectoryChange, Edit, EditError, Editor, Need,
-    UserField,
+    UserField, UserPart,
 };
 use raftmq_broker::Error;
 use raftmq_broker::leader::{Entry, Leadership};
 use raftmq_broker::state::{Subject, SubjectKind, UserCommand, Users};
+use raftmq_cluster::logins::Hearsay;
 use raftmq_cluster::records::{Named, Reach, UserChange, View, roster};
 use raftmq_message::record::RecordView;
 use raftmq_raft::{CHANGE_BYTES_MAX, Change, Purpose};
@@ -172,13 +173,14 @@ impl GroupContext {
         &self,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
-        self.change_named_fields(BTreeSet::new(), edit).await
+        self.change_named_fields(BTreeSet::new(), Vec::new(), edit).await
     }
 
-    /// The `fields` reach the unregistered broker groups even if they do not change here.
+    /// Revocations among `fields` and `rules` reach the unregistered broker groups even if they do not change here.
     pub(crate) async fn change_named_fields(
         &self,
         fields: BTreeSet<UserField>,
+        rules: Vec<UserPart>,
         edit: impl FnOnce(&Editor<'_>) -> Result<Vec<Edit>, EditError>,
     ) -> Result<(), UserChangeError> {
         let mut others = self.recorder().read(roster::names);
@@ -189,7 +191,7 @@ impl GroupContext {
                 &others - &self.process.user_lookup().registered(&self.config.cluster, &name_servers).await;
         }
         let change =
-            UserChange { reach: Reach::OwnAndUnregistered(others), named: Named::Fields(fields, Vec::new()) };
+            UserChange { reach: Reach::OwnAndUnregistered(others), named: Named::Fields(fields, rules) };
         self.change_users_with(Lockout::Refused, &change, edit).await
     }
 
@@ -419,9 +421,23 @@ impl UserTurn<'_> {
     /// deleted, because an operator may have created them for this broker group alone. Returns true if all broker groups have
     /// answered.
     async fn check_restored_users(&self) -> Result<bool, UserChangeError> {
+        let Some(brokers) = self.context.process.brokers() else { return Ok(false) };
         let found = self.context.look_up_users().await;
+        let name = &self.context.config.broker_name;
+        let mut heard = Hearsay::default();
+        Box::pin(heard.hear(&brokers, name)).await;
         let restored = self.directory();
-        let edits = restored
+        // The users keep their date, so that they are still compared with the broker groups that answer later.
+        let now_ms = restored.changed_ms();
+        let mut checked = Directory::clone(&restored);
+        // A difference that records explain is no reason to disable a user.
+        let edits = View::new(heard.records(), name).edits(
+            &checked,
+            &[SubjectKind::AllUsers.named("")].into(),
+            self.key,
+        );
+        checked.apply(DirectoryChange { base_version: checked.version(), now_ms, edits });
+        let edits = checked
             .edits_disabling_outdated(&Vec::from_iter(found.answered.values().map(Arc::as_ref)), self.key);
         if !edits.is_empty() {
             tracing::warn!(
@@ -430,9 +446,11 @@ impl UserTurn<'_> {
                 "disabling the restored users that differ from those of other broker groups: get the \
                  current users with `raftmq user copy`"
             );
-            // The users keep their date, so that they are still compared with the broker groups that answer later.
-            for part in Edit::split(edits, EDITS_BYTES_MAX) {
-                self.propose_dated(part, restored.changed_ms()).await?;
+        }
+        checked.apply(DirectoryChange { base_version: checked.version(), now_ms, edits });
+        for part in Edit::split(restored.edits_towards(&checked, self.key), EDITS_BYTES_MAX) {
+            if !part.is_empty() {
+                self.propose_dated(part, now_ms).await?;
             }
         }
         Ok(self.context.is_whole_cluster(&found))

@@ -18,7 +18,9 @@ use tokio::time::Instant;
 
 use super::failure::Failure;
 use crate::group::group_context::GroupContext;
-use crate::limits::{BULK_BYTES_MIN, GRPC_ANSWER_TIME, GRPC_POLL_TIME, PULL_BYTES_MAX};
+use crate::limits::{
+    BULK_BYTES_MIN, GRPC_ANSWER_TIME, GRPC_POLL_TIME, GRPC_REFUSAL_TIME, PULL_BYTES_MAX, SEND_LEADER_WAIT_MAX,
+};
 use crate::network::grpc_connection::GrpcConnection;
 use crate::network::grpc_outlet::Outlet;
 use crate::network::mux::MuxSession;
@@ -32,6 +34,7 @@ pub(super) const NODE_LANGUAGE: &str = "HTTP";
 pub(super) type Answer = Vec<Piece>;
 pub(super) type CallResult = Result<Answer, Failure>;
 
+#[derive(Clone)]
 pub(super) struct Call {
     pub(super) context: Arc<GroupContext>,
     pub(super) metadata: Metadata,
@@ -46,10 +49,9 @@ pub(super) struct Call {
     pub(super) answers: AnswerReport,
     /// The bytes that the call counts towards a rate limit.
     pub(super) charged_bytes: u64,
-    /// True if the address at which the client has connected leads to this broker only.
-    pub(super) is_address_own: bool,
 }
 
+#[derive(Clone)]
 pub(super) enum Origin {
     Client(Arc<GrpcConnection>),
     Member(Arc<MuxSession>),
@@ -82,6 +84,17 @@ impl Call {
     /// Returns the time for which the client still waits.
     pub(super) fn time_left(&self) -> Option<Duration> {
         self.metadata.timeout().map(|timeout| timeout.saturating_sub(self.began.elapsed()))
+    }
+
+    /// Returns the end of all waits for a leader. A refusal has to reach the client before its timeout.
+    pub(super) fn leader_deadline(&self) -> Instant {
+        let patience = self.metadata.timeout().map(|timeout| timeout.saturating_sub(GRPC_REFUSAL_TIME));
+        self.began + patience.unwrap_or(SEND_LEADER_WAIT_MAX).min(SEND_LEADER_WAIT_MAX)
+    }
+
+    /// Returns the headers with which the call goes on to another node.
+    pub(super) fn onward_metadata(&self) -> Metadata {
+        Metadata { timeout_ms: self.time_left().map(|left| left.as_millis() as u32), ..self.metadata.clone() }
     }
 
     /// Returns the time for which the call may wait for a message. The answer comes in time even if a client asks for its whole

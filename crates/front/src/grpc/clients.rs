@@ -4,6 +4,7 @@
 //! Python and Rust clients send their settings to a new connection only after minutes, or never.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use raftmq_broker::clients::{ConsumeSettings, ConsumeType, ConsumerData, Subscription};
 use raftmq_broker::consume::pop::AnswerReport;
@@ -26,7 +27,7 @@ use crate::limits::{
 };
 use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_client::{ClientState, GrpcClient};
-use crate::network::grpc_connection::ConnectionState;
+use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED};
 
 const ANSWER_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
@@ -243,6 +244,17 @@ pub(super) fn unregister(context: &GroupContext, client: &Arc<GrpcClient>) {
     }
 }
 
+/// Removes a connection that has ended, with its clients.
+pub(super) fn remove_connection(context: &GroupContext, connection: &GrpcConnection) {
+    connection.advance_to(ConnectionState::Closed);
+    for client in context.grpc_clients.remove_connection(connection.id) {
+        if connection.was_for_one_call.load(Ordering::Relaxed) {
+            confirm_only_answer(context, &client);
+        }
+        unregister(context, &client);
+    }
+}
+
 /// Forgets the clients that have sent nothing for as long as the registry keeps them. A Telemetry stream keeps its client.
 pub(crate) fn expire(context: &GroupContext) {
     let since_ms = context.process.uptime_ms().saturating_sub(CLIENT_EXPIRY.as_millis() as u64);
@@ -291,7 +303,7 @@ impl OpenReceive {
 
 /// Tells all members that a connection's only call is complete. A proxy such as nginx opens a connection for
 /// each call, so its end shows that the answer has arrived, and not that the consumer has left.
-pub(super) fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClient>) {
+fn confirm_only_answer(context: &GroupContext, client: &Arc<GrpcClient>) {
     let state = client.state.lock();
     let Some((group, ConsumeType::Passively)) = state.consumer.clone() else { return };
     let answer = state.receives.only_answer();

@@ -1,7 +1,6 @@
 //! Serves one HTTP/2 connection. hyper runs each of its calls in a task of its own.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,15 +14,18 @@ use raftmq_world::{KeepAlive, Stream};
 use tokio::time::timeout;
 
 use super::clients;
-use super::service::{NodeGroups, Service};
+use super::gateway::Gateway;
+use super::legs::Legs;
+use super::service::Service;
 use crate::group::group_context::GroupContext;
+use crate::group::neighbours::LocalGroups;
 use crate::limits::{
     CONNECTION_IDLE_TIMEOUT, DRAIN_TIMEOUT, GRPC_CALLS_PER_CONNECTION_MAX, GRPC_HEADER_BYTES_MAX,
 };
 use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 
 /// A Telemetry stream keeps a connection from being idle, so only probes reveal that its host is gone.
-const KEEP_ALIVE: KeepAlive =
+pub(crate) const KEEP_ALIVE: KeepAlive =
     KeepAlive { after: Duration::from_secs(60), interval: Duration::from_secs(15), probes: 4 };
 
 /// How long a member that is cut off refuses connections.
@@ -45,37 +47,39 @@ pub(crate) async fn turn_away_while_cut_off(context: Arc<GroupContext>) {
     }
 }
 
-/// Serves a connection until it ends. It belongs to the broker `home`, and ends when that stops. On a port that all brokers of the
-/// node share, `node_groups` returns them.
+/// The way by which a connection has come to its member.
+pub(crate) enum Entrance {
+    OwnPort(LocalGroups),
+    /// A port that all members of the node share.
+    NodePort(LocalGroups),
+    /// Another node relays calls that are all for this broker group.
+    Uplink,
+}
+
+/// Serves a connection until it ends, or until the member `home` stops.
 pub(crate) async fn serve(
     home: Arc<GroupContext>,
-    node_groups: Option<NodeGroups>,
+    entrance: Entrance,
     stream: Stream,
-    peer: SocketAddr,
+    connection: Arc<GrpcConnection>,
 ) {
-    let process = &home.process;
-    let connection = Arc::new(GrpcConnection::new(
-        process.next_connection_id(),
-        peer,
-        stream.is_encrypted(),
-        &process.limits,
-        process.shares.clone(),
-    ));
     home.grpc_clients.add_connection(connection.clone());
-    let service = Arc::new(Service { home: home.clone(), node_groups, connection: connection.clone() });
-    let is_turned_away = home.grpc_clients.is_turning_away() && service.groups().len() <= 1;
+    let gateway = |groups| Some(Gateway::new(Legs::new(home.process.clone(), groups, connection.clone())));
+    let (gateway, port_owners) = match entrance {
+        Entrance::OwnPort(groups) => (gateway(groups), LocalGroups::default()),
+        Entrance::NodePort(groups) => (gateway(groups.clone()), groups),
+        Entrance::Uplink => (None, LocalGroups::default()),
+    };
+    let is_turned_away = home.grpc_clients.is_turning_away() && port_owners.running().len() <= 1;
+    let service =
+        Arc::new(Service { home: home.clone(), gateway, port_owners, connection: connection.clone() });
     // A broker that has begun to stop may have ended its connections already.
     let is_served = !home.replica.is_stopping() && !is_turned_away && stream.keep_alive(KEEP_ALIVE).is_ok();
-    let was_for_one_call = is_served && run(&service, stream).await;
-    connection.advance_to(ConnectionState::Closed);
-    for context in service.groups().iter().chain([&home]) {
-        for client in context.grpc_clients.remove_connection(connection.id) {
-            if was_for_one_call {
-                clients::confirm_only_answer(context, &client);
-            }
-            clients::unregister(context, &client);
-        }
+    // The orderly end of an uplink does not show that its answer has reached the client.
+    if is_served && run(&service, stream).await && service.gateway.is_some() {
+        connection.was_for_one_call.store(true, Ordering::Relaxed);
     }
+    clients::remove_connection(&home, &connection);
 }
 
 /// Returns true if the peer has made a single call, and has closed the connection in order after its answer.

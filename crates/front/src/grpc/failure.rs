@@ -45,6 +45,27 @@ impl Failure {
         )
     }
 
+    /// Tells the client's node which broker group should get a send. No client sees this.
+    pub(super) fn redirect_to(broker: &str) -> Self {
+        Self::new(Code::PreconditionFailed, broker.to_owned())
+    }
+
+    pub(super) fn redirection(&self) -> Option<&str> {
+        (self.code == Code::PreconditionFailed).then_some(&self.message)
+    }
+
+    pub(super) fn moving() -> Self {
+        let reason = "the topic's queues are changing, and not all its broker groups have confirmed that: send the message again";
+        Self { needs_leader: true, ..Self::new(Code::InternalServerError, reason) }
+    }
+
+    pub(super) fn unreachable(broker: &str) -> Self {
+        Self::new(
+            Code::InternalServerError,
+            format!("no member of {broker} can serve this call now: try again, or see `raftmq status`"),
+        )
+    }
+
     pub(super) fn status(&self) -> Status {
         Status::new(self.code, &*self.message)
     }

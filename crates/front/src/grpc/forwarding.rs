@@ -23,7 +23,7 @@ use super::methods::{self, ServedBy, Traffic, spec_of};
 use crate::group::group_context::GroupContext;
 use crate::group::leader::RemoteLeader;
 use crate::group::record_sources::RecordSources;
-use crate::limits::{GRPC_FORWARD_TIME_MAX, GRPC_REFUSAL_TIME, SEND_LEADER_WAIT_MAX};
+use crate::limits::GRPC_FORWARD_TIME_MAX;
 use crate::network::calls::CallError;
 use crate::network::grpc_outlet::Outlet;
 use crate::network::mux::MuxSession;
@@ -129,12 +129,6 @@ pub(super) async fn execute_at_leader(
 ) -> CallResult {
     let context = &call.context;
     let polls = spec_of(method).traffic == Traffic::Polls;
-    // The refusal has to reach the client before its timeout.
-    let patience = call
-        .metadata
-        .timeout()
-        .map_or(SEND_LEADER_WAIT_MAX, |timeout| timeout.saturating_sub(GRPC_REFUSAL_TIME));
-    let deadline = call.began + patience.min(SEND_LEADER_WAIT_MAX);
     if polls {
         call.wait_to_write().await;
     }
@@ -144,7 +138,7 @@ pub(super) async fn execute_at_leader(
             Some(leader) => Box::pin(forward(call, leader, method, encoded)).await,
         }
     };
-    context.at_leader(deadline, |failure: &Failure| failure.needs_leader, attempt).await
+    context.at_leader(call.leader_deadline(), |failure: &Failure| failure.needs_leader, attempt).await
 }
 
 async fn execute_here(call: &Call, caller: &Caller, request: &Request) -> CallResult {
@@ -185,10 +179,7 @@ async fn forward(call: &Call, leader: RemoteLeader, method: Method, request: &By
     let command = {
         let forwarded = ForwardedCall {
             method: method.name().to_owned(),
-            metadata: Metadata {
-                timeout_ms: call.time_left().map(|left| left.as_millis() as u32),
-                ..call.metadata.clone()
-            },
+            metadata: call.onward_metadata(),
             client_address: call.peer.to_string(),
             connection_id: call.connection_id,
             request: request.clone(),
@@ -293,7 +284,6 @@ impl ForwardedCalls {
                 is_in_doubt: forwarded.is_in_doubt || forwarded.unconfirmed_ms.is_some(),
             },
             charged_bytes: forwarded.request.len() as u64,
-            is_address_own: false,
         };
         Ok((call, method, forwarded.number, Request::decode(method, forwarded.request)?))
     }

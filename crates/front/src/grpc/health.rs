@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use raftmq_grpc::ProtoMessage;
-use raftmq_grpc::framing::{self, Response, RpcStatus};
+use raftmq_grpc::framing::{self, Response, RpcCode, RpcStatus};
+use raftmq_grpc::{Connection, ProtoMessage};
 
 use crate::group::group_context::GroupContext;
 use crate::limits::MEMBER_CHECK_INTERVAL;
 
+const PATH_PREFIX: &str = "/grpc.health.v1.Health/";
 /// The empty name stands for the whole server.
 const SERVICES: [&str; 2] = ["", "apache.rocketmq.v2.MessagingService"];
 pub(super) const HEALTH_REQUEST_BYTES_MAX: usize = 1024;
@@ -29,7 +30,7 @@ enum ServingStatus {
 
 impl HealthMethod {
     pub(super) fn from_path(path: &str) -> Option<Self> {
-        match path.strip_prefix("/grpc.health.v1.Health/")? {
+        match path.strip_prefix(PATH_PREFIX)? {
             "Check" => Some(Self::Check),
             "Watch" => Some(Self::Watch),
             _ => None,
@@ -69,6 +70,21 @@ impl HealthMethod {
                 changes.take_until(end).chain(stream::iter([ServingStatus::NotServing])).map(encode),
             )),
         }
+    }
+}
+
+/// Asks another node whether it serves.
+pub(super) async fn is_serving(connection: &Connection) -> bool {
+    let ask = async {
+        connection
+            .open_path(&format!("{PATH_PREFIX}Check"), stream::iter([Bytes::new()]))
+            .await?
+            .message()
+            .await
+    };
+    match ask.await {
+        Ok(answer) => answer == encode(ServingStatus::Serving).ok(),
+        Err(status) => status.code() == RpcCode::ResourceExhausted,
     }
 }
 

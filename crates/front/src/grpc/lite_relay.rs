@@ -111,10 +111,7 @@ async fn own_and_other_brokers(
     request: &pb::SyncLiteSubscriptionRequest,
 ) -> (Vec<BrokerData>, Vec<BrokerData>) {
     let context = &call.context;
-    let parent = name_of(&request.topic);
-    let name_servers = context.registration_status.addresses();
-    let route = context.other_groups.route(&name_servers, &*context.process.world.network, parent).await;
-    let route = route.unwrap_or_default();
+    let route = context.route_of(name_of(&request.topic)).await;
     route.broker_datas.iter().cloned().partition(|broker| broker.broker_name == context.config.broker_name)
 }
 

@@ -2,8 +2,12 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `opening`, `node_port` | recognize a gRPC connection, and find a member for it |
 //! | `connection` | task that serves one HTTP/2 connection |
 //! | `service` | one call, from its headers to its response |
+//! | `gateway` | finds the broker group that a call is for |
+//! | `legs`, `leg`, `uplink` | continue a client's connection to further broker groups |
+//! | `execution` | one call on a member of this node |
 //! | `input` | limits on the requests that are arriving |
 //! | `output` | the body of a response |
 //! | `health` | gRPC's health checks |
@@ -12,8 +16,9 @@
 //! | `forwarding` | calls that only the leader can serve |
 //! | `call`, `failure` | a call while it is executed, and the status with which it fails |
 //! | `clients` | registration of clients on all members |
-//! | `telemetry` | the stream over which a client gets its settings and commands |
-//! | `routes` | routes and assignments |
+//! | `telemetry`, `shared_telemetry` | the stream over which a client gets its settings and commands |
+//! | `routes`, `endpoints` | routes and assignments, and the addresses in them |
+//! | `queue_choice` | the broker group and the queue of a send |
 //! | `producing` | sends, ends of transactions and recalls |
 //! | `receiving` | receives and their acknowledgements |
 //! | `lite`, `lite_relay` | subscriptions to lite topics, here and at other brokers |
@@ -25,19 +30,29 @@ mod authorization;
 mod call;
 pub(crate) mod clients;
 pub(crate) mod connection;
+mod endpoints;
+mod execution;
 mod failure;
 pub(crate) mod forwarding;
+mod gateway;
 mod health;
 mod input;
+mod leg;
+mod legs;
 mod lite;
 mod lite_relay;
 mod methods;
+pub(crate) mod node_port;
+pub(crate) mod opening;
 mod output;
 mod producing;
 mod proxy_limits;
 mod pulling;
+mod queue_choice;
 mod receiving;
 mod routes;
 mod service;
+mod shared_telemetry;
 mod spelled_names;
 mod telemetry;
+pub(crate) mod uplink;

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use super::proxy_limits;
+use super::queue_choice::{Place, QueueChoice};
 use crate::group::group_context::GroupContext;
 use crate::group::recalls::recall_message;
 
@@ -32,16 +33,30 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
     let topic = context.state.topics.existing_topic(name)?;
     let records: Vec<_> =
         request.messages.iter().map(|message| check(context, &topic, message)).collect::<Result<_, _>>()?;
+    let choice =
+        Some(QueueChoice { call, topic: &topic, messages: &request.messages }).filter(QueueChoice::is_open);
+    let place = match &choice {
+        Some(choice) => Box::pin(choice.settle()).await?,
+        None => Place::Here(topic.write_queues),
+    };
     let bytes = request.messages.iter().map(|message| message.body.len()).sum();
-    context.admit_send(bytes, true)?;
+    if matches!(place, Place::Here(_)) {
+        context.admit_send(bytes, true)?;
+    }
     let shared_queue = (records.len() > 1 && !topic.is_parent())
         .then(|| (context.process.world.random.number() % u64::from(topic.write_queues.max(1))) as u32);
     // A message may wait for the search for its earlier attempts, and the next one must not overtake it.
     let mut submissions = Vec::with_capacity(records.len());
     for (record, message) in records.iter().zip(&request.messages) {
-        let own_queue = record.message_group.map(|group| queue_of_message_group(group, topic.write_queues));
-        match submit(call, name, own_queue.or(shared_queue), record, message).await {
-            Err(failure) if failure.needs_leader => return Err(failure),
+        let queue_id = match place {
+            Place::Here(queues) => {
+                record.message_group.map(|group| queue_of_message_group(group, queues)).or(shared_queue)
+            }
+            _ => None,
+        };
+        let destination = Destination { topic: name, queue_id, place: &place, choice: choice.as_ref() };
+        match submit(call, destination, record, message).await {
+            Err(failure) if failure.needs_leader || !matches!(place, Place::Here(_)) => return Err(failure),
             submission => submissions.push(submission),
         }
     }
@@ -132,12 +147,20 @@ impl Submission {
     }
 }
 
-/// Submits one message to the log. A client gives each message a new id and keeps it for all attempts, so a
+struct Destination<'a> {
+    topic: &'a str,
+    queue_id: Option<u32>,
+    place: &'a Place,
+    /// The choice that has led to `place`, if there was any.
+    choice: Option<&'a QueueChoice<'a>>,
+}
+
+/// Submits one message to the log, or names the broker group that should store it, unless an earlier attempt is stored here.
+/// A client gives each message a new id and keeps it for all attempts, so a
 /// stored message with the same id and content is always an earlier attempt.
 async fn submit(
     call: &Call,
-    topic: &str,
-    queue_id: Option<u32>,
+    Destination { topic, queue_id, place, choice }: Destination<'_>,
     record: &SentRecord<'_>,
     message: &pb::Message,
 ) -> Result<Submission, Failure> {
@@ -161,7 +184,11 @@ async fn submit(
     // The send is in flight before its key is recorded, so that another attempt that finds the key waits for it.
     let mut in_flight = context.open_sends.begin();
     let mut records = RecordBuffer::default();
-    let encoded = context.broker.send_encoder().encode_send(&mut TopicCache::default(), &send, &mut records);
+    let encoder = context.broker.send_encoder();
+    let encoded = match place {
+        Place::Here(_) => encoder.encode_send(&mut TopicCache::default(), &send, &mut records),
+        _ => encoder.encode_for_comparison(&mut TopicCache::default(), &send, &mut records),
+    };
     let encoded = encoded.map_err(|error| match error {
         SendError::Refused(error) => Failure::from(error),
         SendError::Missing(_) => Failure::no_topic(topic),
@@ -175,9 +202,17 @@ async fn submit(
             let _ = reply.send(Ok(stored.positions[0]));
             return Ok(Submission { outcome, is_timer: stored.is_timer });
         }
+        if choice.map(QueueChoice::place).transpose()?.is_some_and(|present| present != *place) {
+            return Err(Failure::moving());
+        }
         records = attempt.records;
         key_lock = Some(attempt.key_lock);
         in_flight = context.open_sends.begin();
+    }
+    match place {
+        Place::Here(_) => {}
+        Place::Elsewhere(broker) => return Err(Failure::redirect_to(broker)),
+        Place::Moving => return Err(Failure::moving()),
     }
     // The message itself was counted when its call was admitted.
     context.charge(call.metadata.access_key(), records.bytes.len().saturating_sub(message.encoded_len()));
@@ -211,7 +246,7 @@ pub(super) async fn end_transaction(call: &Call, request: &pb::EndTransactionReq
     }
     Err(Failure::new(
         Code::InvalidTransactionId,
-        "the topic has no transaction with this id on this broker: use the id in the result of the send",
+        "the topic has no transaction with this id: use the id in the result of the send",
     ))
 }
 

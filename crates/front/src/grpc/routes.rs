@@ -1,11 +1,7 @@
 //! Answers queries for routes and assignments. Every member does so from its own tables and from the name servers, even without a
 //! leader.
-//!
-//! A broker's endpoints are the addresses of all its members, in a fixed order. So a route stays the same when the leader changes,
-//! and a client that loses a member connects to the next one without asking.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeMap;
 
 use raftmq_broker::metadata::TopicToCreate;
 use raftmq_broker::state::{MessageType, Topic};
@@ -16,6 +12,7 @@ use raftmq_remoting::body::{QueueData, perm};
 
 use super::call::{Call, CallResult, NODE_LANGUAGE, answer};
 use super::clients::check_group;
+use super::endpoints::EndpointChoice;
 use super::failure::Failure;
 
 /// A name server's entry for one broker cannot make a route longer than this.
@@ -119,11 +116,7 @@ async fn brokers_of(
             format!("the namespace and the name together exceed the limit of {REPEATED_BYTES_MAX} bytes"),
         ));
     }
-    let route = context
-        .other_groups
-        .route(&context.registration_status.addresses(), &*context.process.world.network, name)
-        .await
-        .unwrap_or_default();
+    let route = context.route_of(name).await;
     let mut counts: BTreeMap<_, _> =
         route.queue_datas.iter().map(|queues| (&queues.broker_name, queues.clone())).collect();
     // If this member does not know the topic yet, the name servers' entry for its broker stays.
@@ -137,6 +130,7 @@ async fn brokers_of(
         };
         counts.insert(own_name, own_counts);
     }
+    counts.retain(|broker, _| !context.is_retired(broker));
     if own.as_ref().is_some_and(|topic| topic.is_parent()) {
         // Producers use brokers in turn, which would break the order of each lite topic.
         let writable = counts
@@ -145,17 +139,13 @@ async fn brokers_of(
         writable.skip(1).for_each(|other| other.perm &= !perm::WRITE);
     }
     let configured = configured.as_ref().filter(|address| {
-        call.is_address_own && counts.len() == 1 && address.encoded_len() <= REPEATED_BYTES_MAX
+        address.encoded_len() <= REPEATED_BYTES_MAX
+            && address.is_portable()
+            && counts.keys().all(|broker| context.reaches(broker))
     });
+    let choice = EndpointChoice::new(call, &route, configured, counts.len());
     let with_endpoints = |(broker_name, counts): (&String, QueueData)| {
-        let endpoints = if broker_name == own_name {
-            own_endpoints(call, configured)
-        } else {
-            let addresses =
-                &route.broker_datas.iter().find(|broker| broker.broker_name == *broker_name)?.broker_addrs;
-            list_of(call, &addresses.values().cloned().collect())
-                .unwrap_or(Endpoints::of([addresses.values().next()?.as_str()]))
-        };
+        let endpoints = choice.of(broker_name)?;
         let template = pb::MessageQueue {
             topic: topic.clone(),
             broker: Some(pb::Broker { name: broker_name.clone(), id: 0, endpoints: Some(endpoints) }),
@@ -168,71 +158,6 @@ async fn brokers_of(
     if brokers.is_empty() { Err(Failure::no_topic(name)) } else { Ok(brokers) }
 }
 
-/// A client that cannot use the list of members stays with the addresses that it was given, or with this member. Learners are not
-/// listed, as they may be at another site.
-fn own_endpoints(call: &Call, configured: Option<&Endpoints>) -> Endpoints {
-    let group = call.context.replica.group();
-    let config = &call.context.config;
-    let is_mapped = |configured: &&Endpoints| {
-        let nodes = group.other_nodes().into_iter().chain([config.node_id]);
-        let members = nodes.filter_map(|node| group.member_info(node));
-        let known: Vec<_> = members.flat_map(|member| [member.client, member.admin, member.raft]).collect();
-        configured.is_portable()
-            && is_behind_mapping(configured, &Endpoints::of(known.iter().map(String::as_str)))
-    };
-    if let Some(mapped) = configured.filter(is_mapped) {
-        return mapped.clone();
-    }
-    let address_of = |node| {
-        if node == config.node_id {
-            Some(config.advertise.clone())
-        } else {
-            Some(group.member_info(node)?.client)
-        }
-    };
-    let members: BTreeSet<_> = group.voting_nodes().into_iter().filter_map(address_of).collect();
-    let own = Endpoints::of([config.advertise.as_str()]);
-    // The client port is better than another port of the same node, because a supervisor keeps it open during a restart.
-    let hosts = |endpoints: &Endpoints| {
-        endpoints.addresses.iter().map(|address| address.host.clone()).collect::<Vec<_>>()
-    };
-    let is_usable = |configured: &&Endpoints| {
-        configured.is_portable() && (members.len() == 1 || hosts(configured) != hosts(&own))
-    };
-    list_of(call, &members).or_else(|| configured.filter(is_usable).cloned()).unwrap_or(own)
-}
-
-/// Returns true if a client has come through a mapped port or a balancer, so that the members' own addresses
-/// may be out of its reach. A host name is not resolved, as it is the client's text; its port decides.
-fn is_behind_mapping(configured: &Endpoints, of_members: &Endpoints) -> bool {
-    let ip_of = |address: &pb::Address| match &*address.host {
-        "localhost" => Some(IpAddr::from(Ipv4Addr::LOCALHOST)),
-        host => host.parse().ok(),
-    };
-    let known = &of_members.addresses;
-    !configured.addresses.iter().any(|used| {
-        known.iter().any(|address| address.port == used.port)
-            && ip_of(used).is_none_or(|ip| known.iter().any(|address| ip_of(address) == Some(ip)))
-    })
-}
-
-/// Returns the endpoints for several addresses, if the client can fail over between them.
-fn list_of(call: &Call, addresses: &BTreeSet<String>) -> Option<Endpoints> {
-    let endpoints = Endpoints::of(addresses.iter().map(String::as_str));
-    Some(endpoints).filter(|list| can_fail_over(call) && list.addresses.len() > 1 && list.is_portable())
-}
-
-/// Returns true if the client uses the next address of a list when one fails. The Node.js client cannot use a list, and the Rust
-/// client goes on calling dead addresses.
-fn can_fail_over(call: &Call) -> bool {
-    match &*call.metadata.language {
-        "JAVA" => true,
-        // With TLS, these ask for the whole list as the server's name, which rustls refuses.
-        "GO" | "GOLANG" | "PYTHON" => call.connection().is_some_and(|connection| !connection.is_encrypted),
-        _ => false,
-    }
-}
-
 /// The types of a topic that only other brokers have are unknown here. Those brokers check each send.
 fn accepted_types(call: &Call, topic: Option<&Topic>) -> Vec<i32> {
     // The Node.js client takes a message of priority 0 for a normal one, and would refuse it.
@@ -242,20 +167,4 @@ fn accepted_types(call: &Call, topic: Option<&Topic>) -> Vec<i32> {
             || topic.is_none_or(|topic| topic.check_message_type(*kind).is_ok())
     });
     accepted.filter_map(|kind| Some(pb::MessageType::from_str_name(kind.name())?.into())).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn foreign_port_or_ip_address_is_a_mapping() {
-        let members = Endpoints::of(["10.0.0.1:10911", "0.0.0.0:8081", "10.0.0.2:10911"]);
-        let is_mapped = |address| is_behind_mapping(&Endpoints::of([address]), &members);
-        assert_eq!(["10.0.0.1:8081", "10.0.0.2:10911", "mq.example:8081"].map(is_mapped), [false; 3]);
-        assert_eq!(
-            ["10.0.0.1:38081", "10.0.0.9:8081", "localhost:8081", "mq.example:443"].map(is_mapped),
-            [true; 4]
-        );
-    }
 }

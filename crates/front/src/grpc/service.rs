@@ -5,25 +5,28 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use raftmq_broker::consume::pop::AnswerReport;
 use raftmq_grpc::framing::{self, Response, ResponseBody, RpcStatus};
 use raftmq_grpc::pb::{self, Code};
-use raftmq_grpc::{Metadata, Method, ProtoMessage, ReceiptHandle, Request};
-use raftmq_remoting::header::RecallHandle;
+use raftmq_grpc::{Metadata, Method, ProtoMessage, Request};
 use tokio::time::Instant;
 
 use super::authorization::Caller;
-use super::call::{Call, CallResult, Origin, answer_ok, holder_of};
-use super::clients::OpenReceive;
+use super::call::{Call, Origin, holder_of};
+use super::execution::{Received, execute};
 use super::failure::Failure;
+use super::gateway::Gateway;
 use super::health::{HEALTH_REQUEST_BYTES_MAX, HealthMethod};
 use super::input::InputMeter;
-use super::methods::{self, ServedBy, Traffic, spec_of};
+use super::leg::ONLY_ANSWER_PATH;
+use super::methods::{Traffic, spec_of};
 use super::output::response_with;
-use super::{clients, forwarding, lite_relay, spelled_names, telemetry};
+use super::{shared_telemetry, spelled_names, telemetry};
 use crate::group::group_context::GroupContext;
+use crate::group::neighbours::LocalGroups;
 use crate::limits::{
     CLIENT_ID_LEN_MAX, GRPC_ENVELOPE_BYTES, GRPC_REQUEST_BYTES_MAX, GRPC_STRANGER_CALLS_MAX,
 };
@@ -32,13 +35,13 @@ use crate::network::grpc_outlet::Outlet;
 use crate::network::pieces::Piece;
 use crate::network::shares::{Budget, Claim, Holder};
 
-/// Returns the running brokers of a node.
-pub(crate) type NodeGroups = Box<dyn Fn() -> Vec<Arc<GroupContext>> + Send + Sync>;
-
 /// Serves the calls of one connection.
 pub(super) struct Service {
     pub(super) home: Arc<GroupContext>,
-    pub(super) node_groups: Option<NodeGroups>,
+    /// `None` on another node's uplink, whose calls are all for `home`.
+    pub(super) gateway: Option<Gateway>,
+    /// The node's members if the port belongs to all of them, and otherwise none.
+    pub(super) port_owners: LocalGroups,
     pub(super) connection: Arc<GrpcConnection>,
 }
 
@@ -55,17 +58,15 @@ impl Drop for OpenCall {
 }
 
 impl Service {
-    /// Returns the brokers that a shared port serves; none for a broker's own port.
-    pub(super) fn groups(&self) -> Vec<Arc<GroupContext>> {
-        self.node_groups.as_ref().map(|groups| groups()).unwrap_or_default()
-    }
-
     pub(super) fn serve_call(
         self: Arc<Self>,
         request: http::Request<Incoming>,
     ) -> impl Future<Output = Response> + use<> {
         let method = Method::from_path(request.uri().path());
         let health_method = HealthMethod::from_path(request.uri().path());
+        if self.gateway.is_none() && request.uri().path() == ONLY_ANSWER_PATH {
+            self.connection.was_for_one_call.store(true, Ordering::Relaxed);
+        }
         let is_admin = request.uri().path().starts_with("/apache.rocketmq.v2.Admin/");
         let refusal = framing::refuse_format(request.headers()).map(Box::new);
         let metadata = Metadata::from_headers(request.headers());
@@ -149,7 +150,8 @@ impl Service {
         let meter = self.admit(open, &self.connection.outlet(self.holder_before_login()))?;
         let request = meter.read_message(body, HEALTH_REQUEST_BYTES_MAX).await?;
         let service = self.clone();
-        let brokers = move || service.groups().into_iter().chain([service.home.clone()]).collect();
+        let brokers =
+            move || service.port_owners.running().into_iter().chain([service.home.clone()]).collect();
         let connection = self.connection.clone();
         method.respond(request, brokers, async move { connection.wait_for(ConnectionState::Ending).await })
     }
@@ -171,14 +173,18 @@ impl Service {
             began: Instant::now(),
             answers: AnswerReport::default(),
             charged_bytes: 0,
-            is_address_own: self.node_groups.as_ref().is_none_or(|groups| groups().len() == 1),
         };
         let caller = self.identify(&mut call, method).await;
         let outlet = call.outlet.clone();
         let meter = self.admit(open, &outlet)?;
         let caller = match caller {
             Ok(caller) if method == Method::Telemetry => {
-                return Ok(telemetry::start(call, caller, meter, body));
+                let input =
+                    meter.read_stream(body, GRPC_REQUEST_BYTES_MAX).inspect(move |_| meter.release()).boxed();
+                return Ok(framing::response(match &self.gateway {
+                    Some(gateway) => shared_telemetry::start(gateway.legs.clone(), call, caller, input),
+                    None => telemetry::start(call, caller, input),
+                }));
             }
             Ok(caller) => caller,
             Err(failure) if method == Method::Telemetry => return Err(telemetry::stream_error(&failure)),
@@ -198,18 +204,21 @@ impl Service {
         {
             encoded = subscription.encode_to_vec().into();
         }
-        let mut brokers = self.brokers_for(&request).into_iter();
-        let result = loop {
-            call.context = brokers.next().unwrap_or(call.context);
-            match self.execute(&mut call, &caller, method, &request, &encoded).await {
-                // The id of a transaction names no broker, so each one with the topic is asked.
-                Err(failure) if failure.code == Code::InvalidTransactionId && brokers.len() > 0 => {}
-                result => break result,
+        let received = Received { method, request, encoded };
+        let result =
+            match self.gateway.as_ref().filter(|gateway| !gateway.is_for_entry(&call, &received.request)) {
+                Some(gateway) => Box::pin(gateway.dispatch(&mut call, &caller, &received)).await,
+                None => execute(&mut call, &caller, &self.connection, &received).await,
+            };
+        let result = match (result, &self.gateway) {
+            (Err(failure), Some(gateway)) if failure.redirection().is_some() => {
+                Box::pin(gateway.follow_redirection(&mut call, &caller, &received, &failure)).await
             }
+            (result, _) => result,
         };
         let answer = result.unwrap_or_else(|failure| {
             count_failure(&call.context, method, &failure);
-            vec![Piece { head: request.failure_response(failure.status()), record: None }]
+            vec![Piece { head: received.request.failure_response(failure.status()), record: None }]
         });
         Ok(response_with(&answer, &outlet))
     }
@@ -243,81 +252,12 @@ impl Service {
         let status = pb::StatusResponse { status: Some(failure.status()) };
         response_with(&[status.encode_to_vec().into()], &call.outlet)
     }
-
-    /// Returns the brokers of this node that a request on a shared port may be meant for.
-    fn brokers_for(&self, request: &Request) -> Vec<Arc<GroupContext>> {
-        let mut brokers = self.groups();
-        if brokers.len() > 1 {
-            match named_broker(request) {
-                Some(name) => brokers.retain(|broker| broker.config.broker_name == name),
-                None => brokers.retain(|broker| broker.state.topics.has(request.topic())),
-            }
-        }
-        brokers
-    }
-
-    async fn execute(
-        &self,
-        call: &mut Call,
-        caller: &Caller,
-        method: Method,
-        request: &Request,
-        encoded: &Bytes,
-    ) -> CallResult {
-        let spec = spec_of(method);
-        let connection = &self.connection;
-        caller.authorize(call, request)?;
-        let last_receive = clients::record_call(call, request)?;
-        if spec.served_by == ServedBy::Any {
-            return methods::handle(call, request).await;
-        }
-        if let Request::SyncLiteSubscription(request) = request
-            && Box::pin(lite_relay::check_and_delegate(call, request)).await?
-        {
-            return answer_ok();
-        }
-        call.charged_bytes = encoded.len() as u64;
-        let at_leader = forwarding::execute_at_leader(call, caller, method, request, encoded);
-        let result = if spec.traffic == Traffic::Polls {
-            tokio::select! {
-                biased;
-                result = at_leader => result,
-                () = connection.wait_for(ConnectionState::Ending) => Err(Failure::interrupted()),
-                () = OpenReceive::wait_until_abandoned(last_receive.as_ref()) => Err(Failure::interrupted()),
-            }
-        } else {
-            at_leader.await
-        };
-        if let Request::SyncLiteSubscription(request) = request
-            && !lite_relay::is_from_broker(call)
-        {
-            return Box::pin(lite_relay::relay(call, request, result)).await;
-        }
-        match (&result, last_receive) {
-            (Ok(answer), Some(receive)) => receive.set_answered(answer.len()),
-            (Err(failure), Some(receive)) if failure.code == Code::MessageNotFound => {
-                receive.report_dropped(&call.context, request.group());
-            }
-            _ => {}
-        }
-        result
-    }
-}
-
-fn named_broker(request: &Request) -> Option<String> {
-    let handle = match request {
-        Request::RecallMessage(request) => {
-            return Some(RecallHandle::decode(&request.recall_handle)?.broker_name);
-        }
-        Request::AckMessage(request) => &request.entries.first()?.receipt_handle,
-        Request::ChangeInvisibleDuration(request) => &request.receipt_handle,
-        Request::ForwardMessageToDeadLetterQueue(request) => &request.receipt_handle,
-        _ => return Some(request.queue()?.broker.as_ref()?.name.clone()),
-    };
-    Some(ReceiptHandle::parse(handle)?.broker_name.to_owned())
 }
 
 fn count_failure(context: &GroupContext, method: Method, failure: &Failure) {
+    if failure.redirection().is_some() {
+        return;
+    }
     let is_send = method == Method::SendMessage;
     context.stats.count_put_failed(is_send.into());
     if failure.code != Code::MessageNotFound {

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
-use hyper::body::Incoming;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
 use raftmq_access::{Action, Actions, Need};
 use raftmq_broker::state::SubscriptionGroup;
-use raftmq_grpc::framing::{self, Messages, Response, RpcStatus};
+use raftmq_grpc::framing::RpcStatus;
 use raftmq_grpc::pb::retry_policy::Strategy;
 use raftmq_grpc::pb::settings::PubSub;
 use raftmq_grpc::pb::telemetry_command::Command;
@@ -21,9 +22,8 @@ use super::authorization::Caller;
 use super::call::{Call, NODE_LANGUAGE};
 use super::clients::{self, add_produced_topic, check_group, client_of, consume_type_of, subscribe};
 use super::failure::Failure;
-use super::input::InputMeter;
 use super::lite::check_consumer;
-use crate::limits::{GRPC_POLL_TIME, GRPC_REQUEST_BYTES_MAX, POP_MESSAGES_MAX, PUSH_MESSAGES_MAX};
+use crate::limits::{GRPC_POLL_TIME, POP_MESSAGES_MAX, PUSH_MESSAGES_MAX};
 use crate::network::grpc_client::{GrpcClient, TelemetrySender};
 use crate::network::grpc_connection::ConnectionState;
 
@@ -43,6 +43,9 @@ const EXPONENTIAL_STEPS_MAX: usize = 64;
 /// After a stream has ended with an error, the Rust client logs that error in an endless loop. So its streams end without one.
 const RUST_LANGUAGE: &str = "RUST";
 
+/// The encoded commands in one direction of a stream.
+pub(super) type Commands = BoxStream<'static, Result<Bytes, RpcStatus>>;
+
 struct Telemetry {
     call: Call,
     caller: Caller,
@@ -52,11 +55,11 @@ struct Telemetry {
 }
 
 /// Returns the response at once, as the Rust client sends nothing before it has the headers.
-pub(super) fn start(call: Call, caller: Caller, meter: Arc<InputMeter>, body: Incoming) -> Response {
+pub(super) fn start(call: Call, caller: Caller, input: Commands) -> Commands {
     let (output, mut commands) = mpsc::unbounded_channel();
     let mut telemetry = Telemetry { call, caller, output, client: None };
     raftmq_world::spawn(async move {
-        let ended = telemetry.run(meter.read_stream(body, GRPC_REQUEST_BYTES_MAX), &meter).await;
+        let ended = telemetry.run(input).await;
         telemetry.detach();
         if let Err(status) = ended
             && telemetry.call.metadata.language != RUST_LANGUAGE
@@ -65,7 +68,7 @@ pub(super) fn start(call: Call, caller: Caller, meter: Arc<InputMeter>, body: In
             let _ = telemetry.output.send(Err(status));
         }
     });
-    framing::response(stream::poll_fn(move |cx| commands.poll_recv(cx)))
+    stream::poll_fn(move |cx| commands.poll_recv(cx)).boxed()
 }
 
 pub(super) fn stream_error(failure: &Failure) -> RpcStatus {
@@ -81,12 +84,12 @@ pub(super) fn stream_error(failure: &Failure) -> RpcStatus {
 }
 
 impl Telemetry {
-    async fn run(&mut self, mut input: Messages, meter: &InputMeter) -> Result<(), RpcStatus> {
+    async fn run(&mut self, mut input: Commands) -> Result<(), RpcStatus> {
         let Some(connection) = self.call.connection().cloned() else { return Ok(()) };
         loop {
             let reading = async {
                 connection.wait_to_write().await;
-                input.message().await
+                input.try_next().await
             };
             let message = tokio::select! {
                 message = reading => message?,
@@ -94,7 +97,6 @@ impl Telemetry {
                 () = connection.wait_for(ConnectionState::Ending) => return Err(RpcStatus::unavailable("this member is stopping, or cannot reach a leader")),
             };
             let Some(message) = message else { return Ok(()) };
-            meter.release();
             let command = pb::TelemetryCommand::decode(message)
                 .map_err(|error| RpcStatus::invalid_argument(error.to_string()))?;
             if let Some(answer) = self.handle(command).map_err(|failure| stream_error(&failure))? {

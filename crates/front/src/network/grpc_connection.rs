@@ -32,6 +32,8 @@ pub(crate) struct GrpcConnection {
     /// The users and rights that the connection has used.
     pub(crate) grants: Mutex<Grants>,
     pub(crate) is_authenticated: AtomicBool,
+    /// True once the client has closed the connection in order, after the answer to its only call.
+    pub(crate) was_for_one_call: AtomicBool,
     pub(crate) login_pauses: LoginPauses,
     /// The time at which the last call began, in ms since the process started.
     pub(crate) active_ms: AtomicU64,
@@ -59,6 +61,7 @@ impl GrpcConnection {
             is_encrypted,
             grants: Mutex::default(),
             is_authenticated: AtomicBool::default(),
+            was_for_one_call: AtomicBool::default(),
             login_pauses: LoginPauses::default(),
             active_ms: AtomicU64::default(),
             open_calls: Gauge::default(),

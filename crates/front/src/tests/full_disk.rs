@@ -14,7 +14,9 @@ async fn full_disk_refuses_sends_until_space_is_free() {
     let members = [Member { id: 1, raft: free_address().to_string() }];
     let (group, state, views) = start_member_in(disk.world(), 1, &members, dir.path()).await;
     let config = broker_config(&group);
-    let broker = start(config, group.clone(), state.clone(), views, process(Limits::default())).unwrap();
+    let broker =
+        start(config, group.clone(), state.clone(), views, process(Limits::default()), &Default::default())
+            .unwrap();
     wait_until(|| broker.context.leader_term().is_ok() && state.topics.has("C1_REPLY_TOPIC")).await;
     let mut client = Client::connect(broker.address).await;
     client.call_ok(send("T", "before")).await;
@@ -75,7 +77,15 @@ impl BlockedSyncDisk {
         let group = Group::start(config, state.tables(), &endpoint).await.unwrap();
         let mut config = broker_config(&group);
         config.dynamic_config.busy_after = Duration::from_millis(100);
-        let broker = start(config, group.clone(), state.clone(), views, process(Limits::default())).unwrap();
+        let broker = start(
+            config,
+            group.clone(),
+            state.clone(),
+            views,
+            process(Limits::default()),
+            &Default::default(),
+        )
+        .unwrap();
         wait_until(|| broker.context.leader_term().is_ok() && state.topics.has("C1_REPLY_TOPIC")).await;
         (broker, group)
     }

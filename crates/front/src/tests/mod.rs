@@ -314,7 +314,9 @@ impl Fixture {
         let namesrv = vec![free_address().to_string(), name_server.addr.to_string()];
         let mut config = BrokerConfig { namesrv, ..broker_config(&group) };
         configure(&mut config);
-        let broker = start(config, group.clone(), state.clone(), views.clone(), process(limits)).unwrap();
+        let broker =
+            start(config, group.clone(), state.clone(), views.clone(), process(limits), &Default::default())
+                .unwrap();
         let fixture = Self { broker, group, state, views, registrations, _name_server: name_server, dir };
         fixture.wait_until(|f| f.registered_topics().contains(&"C1_REPLY_TOPIC".to_owned())).await;
         fixture.wait_until(|f| f.group.feature_level() == FEATURE_LEVEL).await;

@@ -82,7 +82,9 @@ async fn network_thread_does_not_wait_for_disk() {
     let members = [Member { id: 1, raft: free_address().to_string() }];
     let (group, state, views) = start_member_in(world, 1, &members, dir.path()).await;
     let config = broker_config(&group);
-    let broker = start(config, group.clone(), state.clone(), views, process(Limits::default())).unwrap();
+    let broker =
+        start(config, group.clone(), state.clone(), views, process(Limits::default()), &Default::default())
+            .unwrap();
     wait_until(|| broker.context.leader_term().is_ok() && state.topics.has("C1_REPLY_TOPIC")).await;
     let mut client = Client::connect(broker.address).await;
     // The store keeps up to one segment (1 MiB in tests) of recent writes in memory. Sending 1.5 MB ensures that the first

@@ -28,7 +28,9 @@ pub(super) async fn start_group(nodes: u64, kept: Duration, dir: &Path) -> Vec<T
         let (group, state, views) = start_member_in(disk.world(), id, &founders, dir).await;
         let mut config = broker_config(&group);
         config.dynamic_config.retention.time = kept;
-        let broker = start(config, group.clone(), state, views, process(Limits::default())).unwrap();
+        let broker =
+            start(config, group.clone(), state, views, process(Limits::default()), &Default::default())
+                .unwrap();
         members.push(TestMember { broker, group, disk });
     }
     let is_ready = |member: &TestMember| {

@@ -69,7 +69,8 @@ impl TestCluster {
             let mut config = BrokerConfig { listen, ..broker_config(&group) };
             configure_broker(&mut config);
             let process = Arc::new(ProcessContext::new(limits.clone(), world));
-            let broker = crate::start(config, group.clone(), state, views, process).unwrap();
+            let broker =
+                crate::start(config, group.clone(), state, views, process, &Default::default()).unwrap();
             members.push((broker, group));
         }
         Self { members, dir }
@@ -84,9 +85,15 @@ impl TestCluster {
         nodes.push(Member { id: 4, raft: free_address().to_string() });
         let config = GroupConfig { bootstrap: false, ..group_config(4, &nodes, self.dir.path()) };
         let (group, state, views) = start_member_of(config, World::system()).await;
-        let broker =
-            crate::start(broker_config(&group), group.clone(), state, views, process(Limits::default()))
-                .unwrap();
+        let broker = crate::start(
+            broker_config(&group),
+            group.clone(),
+            state,
+            views,
+            process(Limits::default()),
+            &Default::default(),
+        )
+        .unwrap();
         wait_until(|| {
             group.status().ready && (1..=3).all(|node| broker.context.mux_sessions.get(node).is_some())
         })

@@ -344,7 +344,10 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             .with_next_step(NextStep::EnableGroup),
         );
     } else if is_ended_lane(group) {
-        let remedy = tr!("finding-base-group-gets-message-as");
+        let remedy = match group.deferred > 0 && !group.is_deferred_matched {
+            true => tr!("finding-deferred-messages-of-ended-lane-remedy", name),
+            false => tr!("finding-base-group-gets-message-as"),
+        };
         let text = tr!("finding-lane-has-ended-and-its");
         found.extend(
             (group.lag > 0)

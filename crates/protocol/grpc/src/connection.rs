@@ -28,11 +28,7 @@ pub struct Connection {
 impl Connection {
     /// Connects to `host:port`. Calls are signed if the network has credentials.
     pub async fn connect(network: &dyn Network, address: &str, client_id: &str) -> io::Result<Self> {
-        let stream = network.connect(address).await?;
-        let origin = format!("{}://{address}", if stream.is_encrypted() { "https" } else { "http" });
-        let (sender, connection) =
-            Builder::new(Executor).handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        raftmq_world::spawn(connection);
+        let connection = Self::over(network.connect(address).await?, address).await?;
         let mut metadata = Metadata {
             client_id: client_id.to_owned(),
             language: "OTHER".to_owned(),
@@ -41,7 +37,16 @@ impl Connection {
             ..Metadata::default()
         };
         network.credentials().into_iter().for_each(|credentials| metadata.sign(credentials));
-        Ok(Self { sender, origin, metadata })
+        Ok(Self { metadata, ..connection })
+    }
+
+    /// Begins HTTP/2 on a stream that is open already. Its calls have no headers yet.
+    pub async fn over(stream: raftmq_world::Stream, address: &str) -> io::Result<Self> {
+        let origin = format!("{}://{address}", if stream.is_encrypted() { "https" } else { "http" });
+        let (sender, connection) =
+            Builder::new(Executor).handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        raftmq_world::spawn(connection);
+        Ok(Self { sender, origin, metadata: Metadata::default() })
     }
 
     /// Starts a call with a stream of encoded requests, and returns its encoded responses.
@@ -50,10 +55,19 @@ impl Connection {
         method: Method,
         requests: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Messages, RpcStatus> {
+        self.open_path(&method.path(), requests).await
+    }
+
+    /// Like [`Self::open`], for a method of any service.
+    pub async fn open_path(
+        &self,
+        path: &str,
+        requests: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<Messages, RpcStatus> {
         let failed =
             |error: &dyn std::error::Error| RpcStatus::unavailable(format!("{error}: {:?}", error.source()));
         let body = tonic::body::Body::new(EncodeBody::new_client(Encoded, requests.map(Ok), None, None));
-        let request = http::Request::post(format!("{}{}", self.origin, method.path()));
+        let request = http::Request::post(format!("{}{path}", self.origin));
         let request = request.header(CONTENT_TYPE, GRPC_CONTENT_TYPE).header(TE, "trailers");
         let mut request = request.body(body).map_err(|error| failed(&error))?;
         request.headers_mut().extend(self.metadata.to_headers());

@@ -14,6 +14,7 @@ const LANGUAGE: &str = "x-mq-language";
 const CLIENT_VERSION: &str = "x-mq-client-version";
 const DATE_TIME: &str = "x-mq-date-time";
 const AUTHORIZATION: &str = "authorization";
+const VISITED: &str = "x-raftmq-visited";
 const TIMEOUT: &str = "grpc-timeout";
 
 /// The headers of a call. A missing one is empty. Members pass this value on as a protobuf message.
@@ -34,6 +35,9 @@ pub struct Metadata {
     /// The time for which the caller still waits.
     #[prost(uint32, optional, tag = "6")]
     pub timeout_ms: Option<u32>,
+    /// The broker groups to which a node has offered this send before, each followed by a comma.
+    #[prost(string, tag = "7")]
+    pub visited: String,
 }
 
 impl Metadata {
@@ -48,6 +52,7 @@ impl Metadata {
             client_version: text(CLIENT_VERSION).unwrap_or_default(),
             date_time: text(DATE_TIME).unwrap_or_default(),
             authorization: text(AUTHORIZATION).unwrap_or_default(),
+            visited: text(VISITED).unwrap_or_default(),
             timeout_ms: timeout.map(|timeout| timeout.as_millis().try_into().unwrap_or(u32::MAX)),
         }
     }
@@ -62,6 +67,7 @@ impl Metadata {
             (DATE_TIME, &self.date_time),
             (AUTHORIZATION, &self.authorization),
             (TIMEOUT, &timeout),
+            (VISITED, &self.visited),
         ];
         let present = values.into_iter().filter(|(_, value)| !value.is_empty());
         present
@@ -69,6 +75,16 @@ impl Metadata {
                 Some((http::HeaderName::from_static(name), HeaderValue::from_str(value).ok()?))
             })
             .collect()
+    }
+
+    pub fn has_visited(&self, broker: &str) -> bool {
+        self.visited.split_terminator(',').any(|name| name == broker)
+    }
+
+    pub fn add_visit(&mut self, broker: &str) {
+        if !self.has_visited(broker) {
+            self.visited.extend([broker, ","]);
+        }
     }
 
     pub fn timeout(&self) -> Option<Duration> {

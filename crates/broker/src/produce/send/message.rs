@@ -56,8 +56,8 @@ pub(super) fn encode_send(
         _ => return Err(missing_topic(name)),
     };
     // As in RocketMQ, a broker without write permission refuses only sends to ordered topics. For other topics it relies on
-    // clients seeing the permission in the route and sending elsewhere. A broker that is about to be deleted cannot.
-    if config.permission & perm::WRITE == 0 && topic.order || state.handover.change().is_some() {
+    // clients seeing the permission in the route and sending elsewhere.
+    if config.permission & perm::WRITE == 0 && topic.order {
         return Err(Error::Forbidden("sending").into());
     }
     check_body(settings, config, body)?;

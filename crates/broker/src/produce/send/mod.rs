@@ -81,6 +81,21 @@ impl SendEncoder {
         send: &SendRequest<'_>,
         out: &mut RecordBuffer,
     ) -> Result<EncodedSend, SendError> {
+        let state = self.replica.state();
+        // A broker group that is about to be deleted cannot rely on the permissions in its routes.
+        if state.handover.change().is_some() && state.topics.has(send.topic) {
+            return Err(Error::Forbidden("sending").into());
+        }
+        self.encode_for_comparison(cache, send, out)
+    }
+
+    /// Like [`Self::encode_send`], but also during a handover. The records are only for [`Self::find_duplicates`].
+    pub fn encode_for_comparison(
+        &self,
+        cache: &mut TopicCache,
+        send: &SendRequest<'_>,
+        out: &mut RecordBuffer,
+    ) -> Result<EncodedSend, SendError> {
         let holds_locks = |group: &str| self.locks.has_locks(group);
         let state = self.replica.state();
         let keys = &self.keys;

@@ -21,6 +21,7 @@
 //! | `recall` | recalls of delayed messages |
 //! | `replies` | replies in RocketMQ's request-reply messaging |
 //! | `rewinds` | the position of an old C++ consumer after a lost connection |
+//! | `store_hosts` | the store host that a delivered message names |
 //! | `sending`, `send_batch` | sends and messages that consumers send back |
 //! | `topic_config`, `group_config`, `config_lists` | settings of topics and of consumer groups; answers to lists of them |
 //! | `transactions` | commits and rollbacks |
@@ -54,6 +55,7 @@ mod rewinds;
 pub(crate) mod runtime_info;
 pub(crate) mod send_batch;
 pub(crate) mod sending;
+mod store_hosts;
 pub(crate) mod subscription_refresh;
 pub(crate) mod topic_config;
 pub(crate) mod transactions;

@@ -23,7 +23,8 @@ use crate::network::shares::{Budget, Claim};
 use crate::remoting::hand_backs::is_old_cpp;
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
-use crate::remoting::handlers::rewinds::{DoubtedPosition, former_position, name_store_host};
+use crate::remoting::handlers::rewinds::{DoubtedPosition, former_position};
+use crate::remoting::handlers::store_hosts::{name_store_host, replace_former_hosts};
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -257,7 +258,10 @@ impl ReplyTarget {
             name_store_host(
                 &mut result.records,
                 channel.forwarding_host().unwrap_or(context.config.store_host),
+                |_| false,
             );
+        } else {
+            replace_former_hosts(context, &mut result.records);
         }
         let len = result.records.iter().map(|slice| slice.len()).sum();
         if result.records.is_empty() {

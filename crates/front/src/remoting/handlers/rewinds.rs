@@ -8,14 +8,9 @@
 //! The messages up to its former position come again as retries. The client tracks messages by their offsets, so the end of a
 //! first delivery would also commit a second one from the same queue.
 
-use std::net::SocketAddr;
-
 use raftmq_broker::clients::{ConsumeSettings, ConsumeType, MessageModel};
-use raftmq_message::RecordIter;
-use raftmq_message::record::store_timestamp_at;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{PullHeader, pull_flag};
-use raftmq_store::LogSlice;
 
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
@@ -114,24 +109,4 @@ pub(super) fn is_of_first_deliveries(
 ) -> bool {
     let former = channel.resumed_queues.lock().former(queue);
     former.is_some_and(|former| former > 0 || goes_back())
-}
-
-/// Replaces each run of records that names another store host by a copy that names this one. These clients know only IPv4.
-pub(super) fn name_store_host(runs: &mut [LogSlice], host: SocketAddr) {
-    let SocketAddr::V4(own) = host else { return };
-    let bytes = [own.ip().octets(), u32::from(own.port()).to_be_bytes()].concat();
-    for run in runs {
-        let mut copy = None;
-        let mut start = 0;
-        for record in RecordIter::new(run).flatten() {
-            if record.store_host().is_ipv4() && record.store_host() != host {
-                let at = start + store_timestamp_at(record.sys_flag()) + size_of::<i64>();
-                copy.get_or_insert_with(|| run.to_vec())[at..][..bytes.len()].copy_from_slice(&bytes);
-            }
-            start += record.total_size();
-        }
-        if let Some(copy) = copy {
-            *run = LogSlice::of_copy(run.physical_offset(), copy.into());
-        }
-    }
 }

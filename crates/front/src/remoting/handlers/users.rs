@@ -3,7 +3,8 @@
 //! mqadmin sends each change to every member, so a repeated one succeeds without an effect.
 
 use raftmq_access::{
-    Actions, AddressPattern, Edit, Editor, HIDDEN_SECRET, ResourcePattern, Rule, User, UserField, UserUpdate,
+    Actions, AddressPattern, Edit, Editor, HIDDEN_SECRET, ResourcePattern, Rule, User, UserField, UserPart,
+    UserUpdate,
 };
 use raftmq_remoting::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
 use raftmq_remoting::codes::request;
@@ -67,13 +68,17 @@ pub(crate) async fn put_user(context: &GroupContext, command: &Command) -> Handl
         update.is_enabled.map(|_| UserField::Enabled),
     ];
     context
-        .change_named_fields(fields.into_iter().flatten().filter(|_| !is_new).collect(), |editor| {
-            Ok(vec![if is_new {
-                editor.create_user(&name, update)?
-            } else {
-                editor.update_user(&name, update)?
-            }])
-        })
+        .change_named_fields(
+            fields.into_iter().flatten().filter(|_| !is_new).collect(),
+            Vec::new(),
+            |editor| {
+                Ok(vec![if is_new {
+                    editor.create_user(&name, update)?
+                } else {
+                    editor.update_user(&name, update)?
+                }])
+            },
+        )
         .await?;
     Reply::empty()
 }
@@ -128,11 +133,14 @@ pub(crate) async fn put_acl(context: &GroupContext, command: &Command) -> Handle
     if rules.is_empty() {
         return Err(Refusal::invalid_parameter("the body has no policy entry"));
     }
-    let edit = |editor: &Editor<'_>| match command.code {
-        request::AUTH_CREATE_ACL => editor.put(Editor::with_rules(editor.existing(&name)?, rules)),
-        _ => editor.put_rules(&name, rules),
-    };
-    context.change_users(|editor| Ok(vec![edit(editor)?])).await?;
+    let is_update = command.code == request::AUTH_UPDATE_ACL;
+    change_rules(context, &name, if is_update { UserPart::replacing(rules) } else { UserPart::adding(rules) })
+        .await
+}
+
+async fn change_rules(context: &GroupContext, name: &str, parts: Vec<UserPart>) -> HandlerResult {
+    let edit = |editor: &Editor<'_>| Ok(vec![editor.put(editor.existing(name)?.with_parts(&parts))?]);
+    context.change_named_fields([].into(), parts.clone(), edit).await?;
     Reply::empty()
 }
 
@@ -152,12 +160,12 @@ pub(crate) async fn delete_acl(context: &GroupContext, command: &Command) -> Han
         .transpose()
         .map_err(Refusal::invalid_parameter)?;
     let is_default = parse_word(POLICY_TYPES, &field(command, "policyType"))?.unwrap_or(false);
-    context
-        .change_named_fields(resource.iter().cloned().map(UserField::Rules).collect(), |editor| {
-            Ok(vec![editor.delete_rules(&name, resource.as_ref(), is_default)?])
-        })
-        .await?;
-    Reply::empty()
+    let part = resource.map_or(UserPart::NoRules, |resource| UserPart::Policy {
+        resource,
+        is_default,
+        rules: Vec::new(),
+    });
+    change_rules(context, &name, vec![part]).await
 }
 
 /// Returns the entries of a user whose resources contain `filter`, if it has any.

@@ -438,3 +438,18 @@ async fn pull_that_waits_in_a_lost_queue_defers_nothing() {
     assert_eq!(f.state.deferred.count_of("G"), 0);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn end_of_a_queue_is_unwanted_once_it_is_pulled_and_its_last_matching_message_is_committed() {
+    let (f, _producer) = start_with(&["paid", "new", "new"]).await;
+    let broker = &f.broker.context.broker;
+    let unwanted = || broker.unwanted_tail("G", "T", &broker.consume_progress().backlog("G", "T", 0));
+    let mut consumer = Puller::join(&f, "G", "one", &[("T", "paid")]).await;
+    consumer.commit("T", 1).await;
+    assert_eq!(unwanted(), 0);
+    consumer.pull("T", 3, 0).await;
+    assert_eq!(unwanted(), 2);
+    consumer.commit("T", 0).await;
+    assert_eq!(unwanted(), 0);
+    f.stop().await;
+}

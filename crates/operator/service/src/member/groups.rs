@@ -63,6 +63,32 @@ impl LocalMember {
         Ok(self.summary_with(group, children))
     }
 
+    /// Returns `None` if a consumer group has no lag, or only messages that its filters have passed over.
+    pub(super) fn summary_if_owed_more(
+        &self,
+        group: &SubscriptionGroup,
+    ) -> Result<Option<GroupSummary>, Problem> {
+        let name = &group.name;
+        let unwanted = || {
+            let in_topic = |topic: &raftmq_broker::state::Topic| -> u64 {
+                self.backlogs(name, topic)
+                    .iter()
+                    .map(|backlog| self.broker().unwanted_tail(name, &topic.name, backlog))
+                    .sum()
+            };
+            self.broker()
+                .consume_progress()
+                .owed_topics(name)
+                .iter()
+                .map(|topic| in_topic(topic))
+                .sum::<u64>()
+        };
+        // A commit or a new message between two counts could otherwise hide a message that is owed.
+        let before = unwanted();
+        let summary = self.group_summary(group)?;
+        Ok((summary.lag != before || before > 0 && unwanted() != before).then_some(summary))
+    }
+
     fn summary_with(&self, group: &SubscriptionGroup, children: LiteLag) -> GroupSummary {
         let name = &group.name;
         let broker = self.broker();
@@ -95,7 +121,8 @@ impl LocalMember {
                 .get(name)
                 .and_then(|known| known.disagreeing_since_ms),
             deferred: backlogs.iter().map(Backlog::deferred).sum(),
-            is_deferred_matched: !broker.has_only_unmatched_deferred(name),
+            is_deferred_matched: !self.server.knows_all_clients()
+                || !broker.has_only_unmatched_deferred(name),
             is_paused: group.is_paused(),
             rate_limit: group.rate_limit(),
             lane: lane_of(group),

@@ -77,8 +77,8 @@ impl LocalMember {
         let unread = self.unread_lite_topic(&subscribers).map_err(unreadable)?;
         let unread_light_queue = self.unread_light_queue().map_err(unreadable)?;
         let groups = self.group_names().into_iter().filter_map(|name| self.existing_group(&name).ok());
-        let summaries: Vec<_> = groups.map(|group| self.group_summary(&group)).collect::<Result<_, _>>()?;
-        let oldest = summaries.into_iter().filter(|group| group.lag > 0).max_by_key(|group| group.lag_ms);
+        let lagging = groups.filter_map(|group| self.summary_if_owed_more(&group).transpose());
+        let oldest = lagging.collect::<Result<Vec<_>, _>>()?.into_iter().max_by_key(|group| group.lag_ms);
         let has_transactions = !transactions.items.is_empty();
         let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
         let is_nearly_empty =

@@ -79,6 +79,8 @@ impl LocalMember {
             Call::Decree { request, brokers } => json_of(Box::pin(self.decree(*request, brokers)).await),
             Call::Follow { step, order } => Box::pin(self.follow(step, order)).await,
             Call::AddQueues(added) => json_of(Box::pin(self.add_queues(*added)).await),
+            Call::PrepareSpreads(spreads) => json_of(Box::pin(self.prepare_spreads(spreads)).await),
+            Call::SentQueues(topic) => json_of(self.sent_queues(&topic)),
             Call::PrepareBarriers(reshapings) => json_of(Box::pin(self.prepare_barriers(reshapings)).await),
             Call::SwitchTopics(id) => json_of(Box::pin(self.switch_topics(id)).await),
             Call::AdvanceBarriers { id, stage } => json_of(Box::pin(self.advance_barriers(id, stage)).await),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use raftmq_access::AclKey;
-use raftmq_access::Edit;
 use raftmq_api::{Problem, ProblemKind, Request, tr};
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::metadata::{UnusedLanes, perm};
@@ -156,12 +155,5 @@ impl MemberPort for LocalMember {
 
     fn settle_journal(&self) -> Outcome<'_, ()> {
         Box::pin(Self::settle_journal(self))
-    }
-
-    fn copy_users<'a>(&'a self, source: &'a str, names: BTreeSet<String>) -> Outcome<'a, ()> {
-        let is_named = move |edit: &Edit| matches!(edit, Edit::PutUser(user) if names.contains(&user.name));
-        Box::pin(async move {
-            self.server.copy_some_users(source, is_named).await.map(drop).map_err(problem_of_change)
-        })
     }
 }

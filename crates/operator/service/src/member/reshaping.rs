@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use raftmq_api::Problem;
 use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange, perm};
 use raftmq_broker::queue::QueueKind;
-use raftmq_broker::state::{Barrier, BroadcasterKey, Era, Reshaping, Stage, Topic};
+use raftmq_broker::state::{Barrier, BroadcasterKey, Era, Reshaping, Spread, Stage, Topic};
 use raftmq_cluster::call::{AddedQueues, EraQuery, Laggard, TopicShape};
 use tokio::time::sleep;
 
@@ -55,7 +55,13 @@ impl LocalMember {
                 groups.into_iter().flat_map(|group| self.definitions_of_reader(group, &topic.name)).collect();
             (
                 topic.name.clone(),
-                TopicShape { topic: Arc::unwrap_or_clone(topic), readers, broadcasters, definitions },
+                TopicShape {
+                    topic: Arc::unwrap_or_clone(topic),
+                    is_closed: self.broker().is_closed_to_producers(),
+                    readers,
+                    broadcasters,
+                    definitions,
+                },
             )
         };
         Ok(topics.map(shape).collect())
@@ -70,7 +76,8 @@ impl LocalMember {
 
     /// Lets consumers read queues to which no producer sends yet.
     pub(super) async fn add_queues(&self, added: AddedQueues) -> Result<(), Problem> {
-        let AddedQueues { shape: TopicShape { topic, readers, broadcasters, definitions }, queues } = added;
+        let AddedQueues { shape: TopicShape { topic, readers, broadcasters, definitions, .. }, queues } =
+            added;
         let name = topic.name.clone();
         self.server.recorder().note_reshaping(&name).await;
         // This comes first, as the leader would otherwise take a running consumer for one that has just chosen its place.
@@ -96,6 +103,16 @@ impl LocalMember {
         let prepared =
             join_all(reshapings.into_iter().map(|reshaping| self.broker().prepare_barrier(reshaping))).await;
         prepared.into_iter().collect::<Result<(), _>>().map_err(problem_of)
+    }
+
+    pub(super) async fn prepare_spreads(&self, spreads: Vec<Spread>) -> Result<(), Problem> {
+        self.broker().prepare_spreads(spreads).await.map_err(problem_of)
+    }
+
+    pub(super) fn sent_queues(&self, topic: &str) -> Result<u32, Problem> {
+        self.leadership()?;
+        let topic = self.state().topics.get(topic).filter(|_| !self.broker().is_closed_to_producers());
+        Ok(topic.map_or(0, |topic| topic.sent_queues()))
     }
 
     /// Gives the next topics of a change their new queues. Returns true if all topics have them.
@@ -214,7 +231,8 @@ impl LocalMember {
         let lags = |group: &String| {
             !is_bound(group)
                 && (topic.write_queues..topic.read_queues)
-                    .any(|queue| self.backlog(group, &topic.name, queue).lag() > 0)
+                    .map(|queue| self.backlog(group, &topic.name, queue))
+                    .any(|backlog| backlog.lag() > self.broker().unwanted_tail(group, &topic.name, &backlog))
         };
         self.broker().readers_of(&topic.name).into_iter().find(lags)
     }

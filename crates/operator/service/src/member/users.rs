@@ -1,6 +1,5 @@
 //! Lists and changes the users of one broker, and reads the audit log of its node.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -237,11 +236,7 @@ fn rule_parts(put: &PutUser) -> Result<Vec<UserPart>, String> {
         rules.extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
         parts.push(UserPart::NoPermissions(cluster));
     }
-    let mut added: BTreeMap<ResourcePattern, Vec<Rule>> = BTreeMap::new();
-    for rule in rules {
-        added.entry(rule.resource.clone()).or_default().push(rule);
-    }
-    parts.extend(added.into_iter().map(|(resource, rules)| UserPart::AddedRules(resource, rules)));
+    parts.extend(UserPart::adding(rules));
     Ok(parts)
 }
 

@@ -1,0 +1,125 @@
+//! Keeps the spread of a topic current while gRPC producers need it. A planned change stores its spread itself, so a *survey* finds
+//! only new topics, and changes such as those of mqadmin. It asks the leaders, because a name server may be outdated.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftmq_broker::state::{SentQueues, Spread};
+use raftmq_cluster::brokers::Brokers;
+use raftmq_cluster::call::Call;
+use raftmq_cluster::records::roster;
+use raftmq_remoting::body::perm;
+use tokio::time::{Instant, timeout};
+
+use super::group_context::GroupContext;
+use super::survey_times::TopicSurvey;
+use crate::reply::Refusal;
+
+/// A send starts a survey in the background if the last one is this old.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+/// A send waits for a survey if the last one is this old.
+const SURVEY_AGE_MAX: Duration = Duration::from_secs(20);
+/// The same if the stored spread may be wrong.
+const DOUBTED_AGE_MAX: Duration = Duration::from_millis(500);
+const ANSWER_PATIENCE: Duration = Duration::from_millis(500);
+/// Producers repeat a send within this time.
+const FORMER_QUEUES_TIME: Duration = Duration::from_secs(20);
+
+impl TopicSurvey {
+    fn is_older_than(&self, age: Duration) -> bool {
+        self.ended_at.lock().is_none_or(|at| at.elapsed() > age)
+    }
+}
+
+impl GroupContext {
+    /// Returns once the stored spread of a topic is recent enough for a send.
+    pub(crate) async fn refresh_spread(
+        self: &Arc<Self>,
+        topic: &str,
+        is_doubted: bool,
+    ) -> Result<(), Refusal> {
+        let survey = self.survey_times.of(topic, &self.state.topics);
+        let age_max =
+            if is_doubted || !self.state.spreads.has(topic) { DOUBTED_AGE_MAX } else { SURVEY_AGE_MAX };
+        if survey.is_older_than(age_max) {
+            let mut turn = survey.turn.lock().await;
+            if survey.is_older_than(age_max) {
+                Box::pin(self.run_survey(topic, &survey, &mut turn)).await?;
+            }
+        } else if survey.is_older_than(SURVEY_INTERVAL)
+            && let Ok(mut turn) = survey.turn.clone().try_lock_owned()
+        {
+            let context = self.clone();
+            let topic = topic.to_owned();
+            // After a failure, the next send starts another one.
+            raftmq_world::spawn(async move { context.run_survey(&topic, &survey, &mut turn).await });
+        }
+        Ok(())
+    }
+
+    async fn run_survey(
+        &self,
+        topic: &str,
+        survey: &TopicSurvey,
+        former_since: &mut Option<Instant>,
+    ) -> Result<(), Refusal> {
+        let stored = self.state.spreads.get(topic);
+        let old = self.state.spread_of(topic);
+        let Some(brokers) = self.process.brokers() else {
+            return old
+                .map(drop)
+                .ok_or_else(|| Refusal::unavailable("this node is still starting: try again"));
+        };
+        if old.as_ref().is_none_or(|old| old.next.is_none()) {
+            let found = self.find_queues(&brokers, topic, old.as_ref().map(|old| &old.queues)).await;
+            if stored != old {
+                *former_since = None;
+            }
+            let is_recent = former_since.get_or_insert_with(Instant::now).elapsed() < FORMER_QUEUES_TIME;
+            let former = old.filter(|_| is_recent).map(|old| old.former.clone()).unwrap_or_default();
+            let new = found.map(|queues| Spread { topic: topic.to_owned(), queues, former, next: None });
+            self.broker.replace_spread(topic, stored, new).await?;
+        }
+        *survey.ended_at.lock() = Some(Instant::now());
+        Ok(())
+    }
+
+    /// A silent broker group keeps its `known` queues until it is given up. Returns `None` if a broker takes sends of the topic
+    /// to which none can be relayed, because then only the producers can choose.
+    async fn find_queues(
+        &self,
+        brokers: &Brokers,
+        topic: &str,
+        known: Option<&SentQueues>,
+    ) -> Option<SentQueues> {
+        let route = self.route_of(topic).await;
+        let writable = route.queue_datas.iter().filter(|queues| queues.perm & perm::WRITE != 0);
+        let listed: SentQueues = writable
+            .map(|queues| (queues.broker_name.clone(), queues.write_queue_nums.max(0).cast_unsigned()))
+            .collect();
+        if !listed.brokers().all(|broker| self.reaches(broker)) {
+            return None;
+        }
+        let known = known.unwrap_or(&listed);
+        let directory = brokers.directory(false).await;
+        let names: BTreeSet<_> =
+            directory.addresses.keys().map(String::as_str).chain(known.brokers()).collect();
+        let query = Call::SentQueues(topic.to_owned());
+        let count_on = async |broker: &str| {
+            let count = match timeout(ANSWER_PATIENCE, brokers.call(&directory, broker, &query)).await {
+                Ok(Ok(count)) => count,
+                _ if self.recorder().read(|set| roster::is_in_service(set, broker)) == Some(false) => 0,
+                _ => known.of(broker),
+            };
+            (broker.to_owned(), count)
+        };
+        let asked: Vec<_> = names
+            .into_iter()
+            .filter(|broker| self.reaches(broker) && !self.is_retired(broker))
+            .map(count_on)
+            .collect();
+        Some(join_all(asked).await.into_iter().collect())
+    }
+}
