@@ -39,7 +39,7 @@ use crate::group::stats::BrokerStats;
 use crate::group::transaction_checks::{self, TransactionReport};
 use crate::group::user_lookup::UsersByGroup;
 use crate::group::users::{self, Lockout, UserChangeError};
-use crate::group::{kv_changes, logins, operator_calls};
+use crate::group::{kv_changes, logins, operator_calls, spread_surveys};
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
 use crate::network::client_connection::ClientConnection;
@@ -124,6 +124,7 @@ pub fn start(
     };
     tasks.registrations = Some(spawn(&context, roster::maintain_registrations));
     tasks.background.push(spawn(&context, track_contact));
+    tasks.background.push(spawn(&context, spread_surveys::survey_new_topics));
     tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
     tasks.background.push(spawn(&context, |context| async move {

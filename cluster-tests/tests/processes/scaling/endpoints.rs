@@ -214,6 +214,10 @@ fn change_of_queues_waits_for_every_name_server() {
     cluster.succeed(1, "topic resize Orders --queues 2 --yes --detach");
     let awaited = format!("the name server {}", cluster.address(5, PortKind::NameServer));
     wait_until("the reason", || cluster.succeed(1, "cluster layout").contains(&awaited));
+    wait_until("the findings", || {
+        let status = cluster.succeed(1, "status");
+        status.contains(&awaited) && status.contains("Node 5 is down")
+    });
     cluster.start(&[5]);
     assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
 }
@@ -254,4 +258,27 @@ fn supervised_port_of_a_retired_broker_group_refuses_connections() {
     wait_until("the refusal", || TcpStream::connect(port).is_err());
     cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
     assert!(TcpStream::connect(port).is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeat_on_a_new_connection_is_stored_once() {
+    let cluster = with_two_groups(Cluster::new());
+    cluster.succeed(1, "topic create Orders --queues 1");
+    let first = connect(cluster.client_address(1, 10_911)).await;
+    route(&first, "Orders", 2).await;
+    for number in 0..10 {
+        let request = send("Orders", &id(number), MessageType::Normal);
+        let stored = store(&first, &request).await;
+        assert_eq!(store(&connect(cluster.client_address(1, 10_911)).await, &request).await, stored);
+    }
+    wait_until("the messages", || queue_lengths(&cluster, "Orders").iter().sum::<u64>() == 10);
+}
+
+#[test]
+fn broker_group_whose_write_permission_is_wiped_can_be_retired() {
+    let cluster = with_two_groups(Cluster::new());
+    cluster.succeed(1, "topic create Orders --queues 1");
+    let wipe = encode_request(request::WIPE_WRITE_PERM_OF_BROKER, &json!({ "brokerName": "broker-b" }), &[]);
+    assert_eq!(call(cluster.address(1, PortKind::NameServer), &wipe).unwrap().code, 0);
+    cluster.succeed(1, "cluster retire-broker broker-b --yes");
 }

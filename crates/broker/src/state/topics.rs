@@ -133,7 +133,7 @@ impl Topic {
         self.attributes.get(MESSAGE_TYPE).is_some_and(|kind| kind == MessageType::Lite.name())
     }
 
-    pub(crate) fn is_fifo(&self) -> bool {
+    pub fn is_fifo(&self) -> bool {
         self.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Fifo.name())
     }
 

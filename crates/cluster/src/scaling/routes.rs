@@ -5,6 +5,7 @@ use futures_util::future::join_all;
 use raftmq_api::language::Translated;
 use raftmq_api::{Problem, tr_all};
 use raftmq_message::kv::ORDER_TOPIC_CONFIG;
+use raftmq_message::topic::SELF_TEST_TOPIC;
 use raftmq_remoting::body::{QueueData, TopicRouteData, perm};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::RouteHeader;
@@ -24,10 +25,11 @@ impl Home<'_> {
         let mut after = String::new();
         while let Some(topics) = self.next_shapes(reshape, &mut after).await? {
             for address in self.node().name_servers() {
+                let closed = self.closed_brokers(&address).await;
                 let publish = async |shapes: &Shapes| {
                     self.listed_queues(&address, shapes.topic())
                         .await
-                        .filter(|listed| shapes.are_listed_in(listed))?;
+                        .filter(|listed| shapes.are_listed_in(listed, &closed))?;
                     if phase == Phase::Switch {
                         self.update_order_config(&address, reshape, shapes).await
                     } else {
@@ -49,6 +51,12 @@ impl Home<'_> {
         listed
             .iter()
             .any(|queues| queues.perm & perm::WRITE != 0 && !shapes.0.contains_key(&queues.broker_name))
+    }
+
+    /// Returns the broker groups that a name server lists as read-only in all topics, as after `mqadmin wipeWritePerm`.
+    async fn closed_brokers(&self, address: &str) -> Vec<String> {
+        let listed = self.listed_queues(address, SELF_TEST_TOPIC).await.into_iter().flatten();
+        listed.filter(|queues| queues.perm & perm::WRITE == 0).map(|queues| queues.broker_name).collect()
     }
 
     async fn listed_queues(&self, address: &str, topic: &str) -> Option<Vec<QueueData>> {
@@ -75,13 +83,13 @@ impl Home<'_> {
 }
 
 impl Shapes {
-    fn are_listed_in(&self, listed: &[QueueData]) -> bool {
+    fn are_listed_in(&self, listed: &[QueueData], closed: &[String]) -> bool {
         self.0.iter().all(|(broker, shape)| {
             listed.iter().any(|queues| {
                 let sent = if queues.perm & perm::WRITE == 0 { 0 } else { queues.write_queue_nums };
                 queues.broker_name == *broker
                     && queues.read_queue_nums == shape.topic.read_queues.cast_signed()
-                    && (sent == 0 && shape.is_closed || sent == self.before(broker).cast_signed())
+                    && (sent == 0 && closed.contains(broker) || sent == self.before(broker).cast_signed())
             })
         })
     }

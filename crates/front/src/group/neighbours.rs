@@ -3,8 +3,9 @@
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use raftmq_broker::state::SentQueues;
 use raftmq_cluster::records::roster;
-use raftmq_remoting::body::TopicRouteData;
+use raftmq_remoting::body::{TopicRouteData, perm};
 
 use super::group_context::GroupContext;
 
@@ -59,5 +60,13 @@ impl GroupContext {
     pub(crate) async fn route_of(&self, topic: &str) -> Arc<TopicRouteData> {
         let name_servers = self.registration_status.addresses();
         self.other_groups.route(&name_servers, &*self.process.world.network, topic).await.unwrap_or_default()
+    }
+
+    pub(crate) async fn listed_queues(&self, topic: &str) -> SentQueues {
+        let route = self.route_of(topic).await;
+        let writable = route.queue_datas.iter().filter(|queues| queues.perm & perm::WRITE != 0);
+        writable
+            .map(|queues| (queues.broker_name.clone(), queues.write_queue_nums.max(0).cast_unsigned()))
+            .collect()
     }
 }

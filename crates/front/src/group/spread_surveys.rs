@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_broker::state::{SentQueues, Spread};
+use raftmq_broker::state::{RecordSet, SentQueues, Spread, Topic};
 use raftmq_cluster::brokers::Brokers;
 use raftmq_cluster::call::Call;
 use raftmq_cluster::records::roster;
-use raftmq_remoting::body::perm;
 use tokio::time::{Instant, timeout};
 
 use super::group_context::GroupContext;
@@ -23,6 +22,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 const SURVEY_AGE_MAX: Duration = Duration::from_secs(20);
 /// The same if the stored spread may be wrong.
 const DOUBTED_AGE_MAX: Duration = Duration::from_millis(500);
+/// A new topic is on all its broker groups after this time.
+const CREATION_TIME: Duration = Duration::from_secs(1);
 const ANSWER_PATIENCE: Duration = Duration::from_millis(500);
 /// Producers repeat a send within this time.
 const FORMER_QUEUES_TIME: Duration = Duration::from_secs(20);
@@ -65,6 +66,12 @@ impl GroupContext {
         survey: &TopicSurvey,
         former_since: &mut Option<Instant>,
     ) -> Result<(), Refusal> {
+        self.store_spread(topic, former_since).await?;
+        *survey.ended_at.lock() = Some(Instant::now());
+        Ok(())
+    }
+
+    async fn store_spread(&self, topic: &str, former_since: &mut Option<Instant>) -> Result<(), Refusal> {
         let stored = self.state.spreads.get(topic);
         let old = self.state.spread_of(topic);
         let Some(brokers) = self.process.brokers() else {
@@ -82,7 +89,6 @@ impl GroupContext {
             let new = found.map(|queues| Spread { topic: topic.to_owned(), queues, former, next: None });
             self.broker.replace_spread(topic, stored, new).await?;
         }
-        *survey.ended_at.lock() = Some(Instant::now());
         Ok(())
     }
 
@@ -94,11 +100,7 @@ impl GroupContext {
         topic: &str,
         known: Option<&SentQueues>,
     ) -> Option<SentQueues> {
-        let route = self.route_of(topic).await;
-        let writable = route.queue_datas.iter().filter(|queues| queues.perm & perm::WRITE != 0);
-        let listed: SentQueues = writable
-            .map(|queues| (queues.broker_name.clone(), queues.write_queue_nums.max(0).cast_unsigned()))
-            .collect();
+        let listed = self.listed_queues(topic).await;
         if !listed.brokers().all(|broker| self.reaches(broker)) {
             return None;
         }
@@ -120,6 +122,32 @@ impl GroupContext {
             .filter(|broker| self.reaches(broker) && !self.is_retired(broker))
             .map(count_on)
             .collect();
-        Some(join_all(asked).await.into_iter().collect())
+        let found: SentQueues = join_all(asked).await.into_iter().collect();
+        // As in RocketMQ, a topic that is read-only everywhere still stores the sends of old routes.
+        Some(if found == SentQueues::default() { known.clone() } else { found })
+    }
+}
+
+/// Stores the spreads of FIFO topics and of parents before their first send, when one of their broker groups may be down. That send
+/// still makes a survey of its own. Runs until the task is aborted.
+pub(crate) async fn survey_new_topics(context: Arc<GroupContext>) {
+    let state = &context.state;
+    let mut surveyed = None;
+    let mut due: Vec<Arc<Topic>> = Vec::new();
+    loop {
+        context.process.wait_for_tick(CREATION_TIME).await;
+        for topic in std::mem::take(&mut due) {
+            let survey = context.survey_times.of(&topic.name, &state.topics);
+            if context.store_spread(&topic.name, &mut *survey.turn.lock().await).await.is_err() {
+                surveyed = None;
+                break;
+            }
+        }
+        let versions = Some([state.topics.version(), context.recorder().read(RecordSet::last_number)]);
+        if versions != surveyed && context.is_leader() && context.has_neighbours() {
+            surveyed = versions;
+            due = state.topics.all();
+            due.retain(|topic| (topic.is_parent() || topic.is_fifo()) && !state.spreads.has(&topic.name));
+        }
     }
 }

@@ -25,7 +25,7 @@ use crate::limits::{
 use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 
 /// A Telemetry stream keeps a connection from being idle, so only probes reveal that its host is gone.
-pub(crate) const KEEP_ALIVE: KeepAlive =
+pub(super) const KEEP_ALIVE: KeepAlive =
     KeepAlive { after: Duration::from_secs(60), interval: Duration::from_secs(15), probes: 4 };
 
 /// How long a member that is cut off refuses connections.

@@ -17,7 +17,7 @@ use raftmq_remoting::header::RecallHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::authorization::Caller;
-use super::call::{Call, CallResult};
+use super::call::{Answer, Call, CallResult};
 use super::execution::{Received, execute};
 use super::failure::Failure;
 use super::legs::{Legs, Patience};
@@ -31,6 +31,8 @@ const OPTIONAL_CALL_TIME: Duration = Duration::from_secs(1);
 const AVOIDANCE_TIME: Duration = Duration::from_secs(10);
 /// A send pauses this long while two leaders refer it to each other.
 const DISAGREEMENT_PAUSE: Duration = Duration::from_millis(100);
+/// Clients make all attempts of a send within this time.
+const REPEAT_TIME: Duration = Duration::from_secs(10);
 /// A connection remembers the routes of this many topics. The sends of further ones stay at the entry if they can.
 const ROUTES_MAX: usize = 1024;
 
@@ -40,11 +42,18 @@ pub(super) struct Gateway {
     /// A send does not name its broker group, so the gateway has to divide the sends among them.
     routes: Mutex<BTreeMap<String, Arc<SentQueues>>>,
     failed_at: Mutex<BTreeMap<String, Instant>>,
+    /// Until then, a send may repeat one that was made on an earlier connection.
+    repeats_until: Instant,
 }
 
 impl Gateway {
     pub(super) fn new(legs: Legs) -> Self {
-        Self { legs: legs.into(), routes: Mutex::default(), failed_at: Mutex::default() }
+        Self {
+            legs: legs.into(),
+            routes: Mutex::default(),
+            failed_at: Mutex::default(),
+            repeats_until: Instant::now() + REPEAT_TIME,
+        }
     }
 
     /// Returns true for the frequent calls that need no further thought. The entry's leader may still redirect a send.
@@ -56,6 +65,7 @@ impl Gateway {
                 !self.routes.lock().contains_key(topic)
                     && context.state.topics.has(topic)
                     && !context.state.spreads.has(topic)
+                    && (call.began > self.repeats_until || !context.has_neighbours())
             }
             Request::SyncLiteSubscription(_) => lite_relay::is_from_broker(call),
             _ => broker_of_queue(request) == Some(&context.config.broker_name),
@@ -66,7 +76,12 @@ impl Gateway {
         let context = call.context.clone();
         let mut trip = Trip { gateway: self, call, caller, received };
         let broker = match &received.request {
-            Request::SendMessage(send) => return trip.send(&send.messages, None).await,
+            Request::SendMessage(send) => {
+                return match trip.find_attempt_of_earlier_connection(&send.messages).await {
+                    Some(answer) => Ok(answer),
+                    None => trip.send(&send.messages, None).await,
+                };
+            }
             Request::EndTransaction(end) => return trip.end_transaction(&end.transaction_id).await,
             Request::Heartbeat(_) | Request::NotifyClientTermination(_) => return trip.tell_all().await,
             Request::QueryAssignment(_) => return trip.query().await,
@@ -239,9 +254,38 @@ impl Trip<'_> {
             None => self.other_holders().await,
         };
         names.extend(names.is_empty().then(|| self.entry().to_owned()));
-        let failed_at = self.gateway.failed_at.lock();
-        names.sort_by_key(|broker| failed_at.get(broker).is_some_and(|at| at.elapsed() < AVOIDANCE_TIME));
+        names.sort_by_key(|broker| self.is_avoided(broker));
         names.into()
+    }
+
+    fn is_avoided(&self, broker: &str) -> bool {
+        self.gateway.failed_at.lock().get(broker).is_some_and(|at| at.elapsed() < AVOIDANCE_TIME)
+    }
+
+    /// A client keeps its route when it connects again, so a new connection cannot tell whether the last one has divided the sends.
+    async fn find_attempt_of_earlier_connection(&self, messages: &[pb::Message]) -> Option<Answer> {
+        let context = &self.call.context;
+        let topic = self.received.request.topic();
+        let is_in_doubt = self.call.began <= self.gateway.repeats_until
+            && self.route().is_none()
+            && messages.iter().find_map(order_key).is_none();
+        validate_topic(topic).ok().filter(|()| is_in_doubt && context.has_neighbours())?;
+        let listed = context.listed_queues(topic).await;
+        let next = self.candidates(id_of(messages)).await.pop_front()?;
+        let broker = listed
+            .by_hash(id_of(messages))
+            .filter(|broker| *broker != next && context.reaches(broker) && !self.is_avoided(broker))?;
+        let mut lookup = self.call.clone();
+        lookup.metadata.is_lookup = true;
+        let result = timeout(
+            OPTIONAL_CALL_TIME,
+            Trip { call: &mut lookup, ..*self }.execute_at(broker, Patience::None),
+        )
+        .await;
+        if result.is_err() {
+            self.gateway.failed_at.lock().insert(broker.to_owned(), Instant::now());
+        }
+        result.ok()?.ok()
     }
 
     /// Guesses the broker group of a message with an order. The leaders decide.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use super::call::{Call, CallResult};
 use super::execution::Received;
@@ -80,7 +80,7 @@ impl Legs {
         broker: &str,
         call: &Call,
         received: &Received,
-        patience: Patience,
+        mut patience: Patience,
     ) -> CallResult {
         loop {
             match self.to(broker).await {
@@ -96,14 +96,16 @@ impl Legs {
                     if let Some(result) = leg.execute(call, received).await {
                         return result;
                     }
+                    // Only this broker group can tell whether the call has had its effect.
+                    patience = Patience::UntilDeadline;
                 }
                 None if patience == Patience::None => break,
                 None => {}
             }
-            if Instant::now() + RECONNECT_PAUSE >= call.leader_deadline() {
+            sleep_until(call.leader_deadline().min(Instant::now() + RECONNECT_PAUSE)).await;
+            if Instant::now() >= call.leader_deadline() {
                 break;
             }
-            sleep(RECONNECT_PAUSE).await;
         }
         Err(Failure::unreachable(broker))
     }

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `opening`, `node_port` | recognize a gRPC connection, and find a member for it |
+//! | `opening`, `node_port`, `tunnel` | recognize a gRPC connection, and find a member for it |
 //! | `connection` | task that serves one HTTP/2 connection |
 //! | `service` | one call, from its headers to its response |
 //! | `gateway` | finds the broker group that a call is for |
@@ -55,4 +55,5 @@ mod service;
 mod shared_telemetry;
 mod spelled_names;
 mod telemetry;
+mod tunnel;
 pub(crate) mod uplink;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use raftmq_world::{Accepted, Acceptor, Stream};
 use tokio::time::{sleep, timeout};
 
-use super::connection::{self, Entrance, KEEP_ALIVE};
+use super::connection::{self, Entrance};
 use super::opening::{Protocol, detect_protocol};
-use super::uplink::Greeting;
+use super::tunnel::Tunnel;
 use crate::group::group_context::GroupContext;
 use crate::group::neighbours::LocalGroups;
 use crate::group::process_context::ProcessContext;
@@ -69,20 +69,15 @@ impl NodePort {
     }
 
     /// Gives the connection to a member that serves, if possible on this node.
-    pub(crate) async fn serve_admitted(self, mut stream: Stream, peer: SocketAddr) {
+    pub(crate) async fn serve_admitted(self, stream: Stream, peer: SocketAddr) {
         let Self { process, groups } = self;
         let is_fit = |own: &GroupContext| own.is_serving() && !own.is_retired(&own.config.broker_name);
         let best = || groups.running().into_iter().min_by_key(|own| (!is_fit(own), !own.is_first_of_node()));
         // A member that has lost its leader turns its clients away by itself.
         if best().is_none_or(|own| !is_fit(&own) && !own.replica.group().has_joined())
-            && let Some((mut uplink, _)) =
-                Greeting::new(&process, peer, stream.is_encrypted(), None).connect(&process).await
+            && let Some(tunnel) = Tunnel::open(&process, peer, stream.is_encrypted()).await
         {
-            let passing = async {
-                stream.keep_alive(KEEP_ALIVE)?;
-                tokio::io::copy_bidirectional(&mut stream, &mut uplink).await
-            };
-            if let Err(error) = passing.await {
+            if let Err(error) = tunnel.pass(stream).await {
                 tracing::debug!(%peer, %error, "a gRPC connection to another node has ended");
             }
         } else if let Some(home) = best() {

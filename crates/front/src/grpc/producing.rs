@@ -33,10 +33,11 @@ pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallR
     let topic = context.state.topics.existing_topic(name)?;
     let records: Vec<_> =
         request.messages.iter().map(|message| check(context, &topic, message)).collect::<Result<_, _>>()?;
-    let choice =
-        Some(QueueChoice { call, topic: &topic, messages: &request.messages }).filter(QueueChoice::is_open);
+    let choice = Some(QueueChoice { call, topic: &topic, messages: &request.messages })
+        .filter(|choice| !call.metadata.is_lookup && choice.is_open());
     let place = match &choice {
         Some(choice) => Box::pin(choice.settle()).await?,
+        None if call.metadata.is_lookup => Place::Nowhere,
         None => Place::Here(topic.write_queues),
     };
     let bytes = request.messages.iter().map(|message| message.body.len()).sum();
@@ -213,6 +214,7 @@ async fn submit(
         Place::Here(_) => {}
         Place::Elsewhere(broker) => return Err(Failure::redirect_to(broker)),
         Place::Moving => return Err(Failure::moving()),
+        Place::Nowhere => return Err(Failure::new(Code::MessageNotFound, "no earlier attempt is stored")),
     }
     // The message itself was counted when its call was admitted.
     context.charge(call.metadata.access_key(), records.bytes.len().saturating_sub(message.encoded_len()));

@@ -22,6 +22,8 @@ pub(super) enum Place {
     Elsewhere(String),
     /// The message group has left its old queue, and may not enter its new one yet.
     Moving,
+    /// The call only looks for an earlier attempt.
+    Nowhere,
 }
 
 pub(super) fn order_key(message: &pb::Message) -> Option<OrderKey<'_>> {

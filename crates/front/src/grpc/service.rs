@@ -255,12 +255,10 @@ impl Service {
 }
 
 fn count_failure(context: &GroupContext, method: Method, failure: &Failure) {
-    if failure.redirection().is_some() {
+    if failure.redirection().is_some() || failure.code == Code::MessageNotFound {
         return;
     }
     let is_send = method == Method::SendMessage;
     context.stats.count_put_failed(is_send.into());
-    if failure.code != Code::MessageNotFound {
-        context.stats.count_refusal_reason(is_send, failure.reason, 1);
-    }
+    context.stats.count_refusal_reason(is_send, failure.reason, 1);
 }

@@ -79,7 +79,7 @@ impl Greeting {
         Some(timeout(CONNECT_TIME_MAX, select_ok(attempts)).await.ok()?.ok()?.0)
     }
 
-    async fn greet(&self, process: &ProcessContext, address: &str) -> io::Result<Stream> {
+    pub(super) async fn greet(&self, process: &ProcessContext, address: &str) -> io::Result<Stream> {
         let mut stream = process.world.network.connect(address).await?;
         stream.keep_alive(KEEP_ALIVE)?;
         let len = (self.encoded_len() as u16).to_be_bytes();

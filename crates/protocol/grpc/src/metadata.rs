@@ -5,17 +5,18 @@
 use std::time::Duration;
 
 use hmac::{Hmac, Mac};
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use raftmq_world::Credentials;
 use sha1::Sha1;
 
-const CLIENT_ID: &str = "x-mq-client-id";
-const LANGUAGE: &str = "x-mq-language";
-const CLIENT_VERSION: &str = "x-mq-client-version";
-const DATE_TIME: &str = "x-mq-date-time";
-const AUTHORIZATION: &str = "authorization";
-const VISITED: &str = "x-raftmq-visited";
-const TIMEOUT: &str = "grpc-timeout";
+const CLIENT_ID: HeaderName = HeaderName::from_static("x-mq-client-id");
+const LANGUAGE: HeaderName = HeaderName::from_static("x-mq-language");
+const CLIENT_VERSION: HeaderName = HeaderName::from_static("x-mq-client-version");
+const DATE_TIME: HeaderName = HeaderName::from_static("x-mq-date-time");
+const AUTHORIZATION: HeaderName = HeaderName::from_static("authorization");
+const VISITED: HeaderName = HeaderName::from_static("x-raftmq-visited");
+const LOOKUP: HeaderName = HeaderName::from_static("x-raftmq-lookup");
+const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// The headers of a call. A missing one is empty. Members pass this value on as a protobuf message.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -38,11 +39,14 @@ pub struct Metadata {
     /// The broker groups to which a node has offered this send before, each followed by a comma.
     #[prost(string, tag = "7")]
     pub visited: String,
+    /// True if a node only asks whether an earlier attempt of this send is stored.
+    #[prost(bool, tag = "8")]
+    pub is_lookup: bool,
 }
 
 impl Metadata {
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let text = |name: &str| {
+        let text = |name: HeaderName| {
             headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
         };
         let timeout = headers.get(TIMEOUT).and_then(|value| parse_timeout(value.to_str().ok()?));
@@ -53,6 +57,7 @@ impl Metadata {
             date_time: text(DATE_TIME).unwrap_or_default(),
             authorization: text(AUTHORIZATION).unwrap_or_default(),
             visited: text(VISITED).unwrap_or_default(),
+            is_lookup: headers.contains_key(LOOKUP),
             timeout_ms: timeout.map(|timeout| timeout.as_millis().try_into().unwrap_or(u32::MAX)),
         }
     }
@@ -60,6 +65,7 @@ impl Metadata {
     /// Leaves out the values that no header can have.
     pub fn to_headers(&self) -> HeaderMap {
         let timeout = self.timeout_ms.map(|ms| format!("{ms}m")).unwrap_or_default();
+        let lookup = if self.is_lookup { "true".to_owned() } else { String::new() };
         let values = [
             (CLIENT_ID, &self.client_id),
             (LANGUAGE, &self.language),
@@ -68,13 +74,10 @@ impl Metadata {
             (AUTHORIZATION, &self.authorization),
             (TIMEOUT, &timeout),
             (VISITED, &self.visited),
+            (LOOKUP, &lookup),
         ];
         let present = values.into_iter().filter(|(_, value)| !value.is_empty());
-        present
-            .filter_map(|(name, value)| {
-                Some((http::HeaderName::from_static(name), HeaderValue::from_str(value).ok()?))
-            })
-            .collect()
+        present.filter_map(|(name, value)| Some((name, HeaderValue::from_str(value).ok()?))).collect()
     }
 
     pub fn has_visited(&self, broker: &str) -> bool {
