@@ -44,11 +44,11 @@ class Status(Story):
         self.history.dead_letters[BASE] = ["m0"]
         self.assert_verdict()
 
-    def test_invented_down_node_is_expected_only_behind_a_balancer_without_a_replica(self) -> None:
+    def test_invented_down_node_is_a_fault_at_every_node(self) -> None:
         self.show(Finding("a: Node 1 is down."), at_node=4, absent=1)
         self.assert_verdict(Rule.MEMBERS, Rule.FALSE_FINDING)
         self.history.has_balancer = True
-        self.assert_verdict(Rule.MEMBERS, Rule.FALSE_FINDING, cause="invents")
+        self.assert_verdict(Rule.MEMBERS, Rule.FALSE_FINDING)
         self.history.statuses[0].node = 2
         self.assert_verdict(Rule.MEMBERS, Rule.FALSE_FINDING)
 
@@ -62,7 +62,7 @@ class Status(Story):
     def test_dead_node_without_a_replica_has_to_be_named(self) -> None:
         self.fault(FaultKind.LOST_HOST, [5], 40, 60)
         self.show()
-        self.assert_verdict(Rule.MISSING_FINDING, cause="no replica")
+        self.assert_verdict(Rule.MISSING_FINDING)
 
     def test_full_disk_has_to_be_named(self) -> None:
         self.fault(FaultKind.FULL_DISK, [1], 40, 60)
@@ -140,7 +140,7 @@ class Advice(Story):
         self.advise("Run `raftmq message skip`.", message.name)
         self.assert_verdict(Rule.ADVICE)
         self.fault(FaultKind.OUTAGE, [1, 2], 10, 60)
-        self.assert_verdict(Rule.ADVICE, cause="outage")
+        self.assert_verdict(Rule.ADVICE)
         self.advise("Run `raftmq group discard-deferred`.")
         self.assert_verdict(Rule.ADVICE)
 

@@ -273,7 +273,7 @@ fn move_to_a_node_that_cannot_start_its_member_can_be_cancelled() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
     cluster.start(&[4]);
-    let _taken = TcpListener::bind(cluster.client_address(4, 10_911)).unwrap();
+    let _taken = TcpListener::bind(cluster.address(4, PortKind::Raft)).unwrap();
     cluster.succeed(1, "cluster decommission 3 --yes --detach");
     wait_until("the first step", || {
         cluster.succeed(1, "cluster layout").contains("node 4 to start its member")

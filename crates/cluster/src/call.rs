@@ -27,6 +27,8 @@ pub enum Call {
     Operation(Box<Request>),
     /// Asks for a [`MemberReport`].
     Report,
+    /// Fetches the report of the member on this node. Behind a balancer, a caller cannot choose the member that it asks.
+    ReportOf(u64),
     /// Asks for the consumer groups that need attention.
     TroubledGroups,
     /// Asks for the definitions of the broker group.

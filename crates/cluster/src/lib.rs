@@ -33,4 +33,4 @@ pub use cluster::Cluster;
 pub use member::{Member, MemberPort, Members, Outcome};
 pub use node::{IgnoredSetting, Node, SettingCatalog, reachable_address};
 pub use reconciler::{act_everywhere, behind_findings, forget_separate_group, page_of};
-pub use scaling::Home;
+pub use scaling::{Home, layout_findings};

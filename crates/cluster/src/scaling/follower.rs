@@ -10,7 +10,7 @@ use raftmq_message::kv::{KvChange, KvConfig};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::home::{Home, with_retries};
+use super::home::{Home, answers, with_retries};
 use crate::brokers::Brokers;
 use crate::call::{Call, LayoutAnswer};
 use crate::layout::{Layout, Survey};
@@ -184,7 +184,7 @@ async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
     }
     if let Some(other) = layout.nodes.get(&id).filter(|other| other.raft != node.record.raft)
         && other.http != node.record.http
-        && home.answers(other).await
+        && answers(home.node(), other).await
     {
         return Err(ProblemKind::Exists.with(format!(
             "this node cannot join, because a node with the same id {id} is already running at {}: give \

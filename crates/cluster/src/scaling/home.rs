@@ -118,7 +118,8 @@ impl<'a> Home<'a> {
         let probes = layout.nodes.iter().map(async |(node, record)| {
             let is_online = |membership: &Membership| membership.is_online(*node);
             let mut of_layout = memberships.iter().filter(|(broker, _)| layout.groups.contains_key(*broker));
-            let is_up = of_layout.any(|(_, membership)| is_online(membership)) || self.answers(record).await;
+            let is_up =
+                of_layout.any(|(_, membership)| is_online(membership)) || answers(self.node(), record).await;
             is_up.then_some(*node)
         });
         let up = join_all(probes).await.into_iter().flatten().collect();
@@ -158,11 +159,11 @@ impl<'a> Home<'a> {
         // The answer names its node, because another node may have answered behind a load balancer.
         serde_json::from_value(answer).ok()
     }
+}
 
-    /// Returns true if a node accepts connections.
-    pub(super) async fn answers(&self, node: &NodeRecord) -> bool {
-        matches!(timeout(PROBE_TIMEOUT, self.node().world.network.connect(&node.http)).await, Ok(Ok(_)))
-    }
+/// Returns true if another node accepts connections.
+pub(super) async fn answers(own: &Node, other: &NodeRecord) -> bool {
+    matches!(timeout(PROBE_TIMEOUT, own.world.network.connect(&other.http)).await, Ok(Ok(_)))
 }
 
 /// Repeats an attempt to change the layout while the attempt has certainly changed nothing and may succeed later.

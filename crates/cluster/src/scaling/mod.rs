@@ -8,10 +8,12 @@
 //! | `topic_plans`, `jobs`, `shapes` | plan and take the steps that move topics and messages |
 //! | `routes` | waits until the name servers give out the result of such a step |
 //! | `barriers` | lets orderly consumers go on after such steps |
+//! | `findings` | reports silent nodes and a change that waits |
 //! | `follower` | enters this node in the layout, and keeps this node's copy current |
 
 mod barriers;
 mod controller;
+mod findings;
 mod follower;
 mod home;
 mod jobs;
@@ -22,5 +24,6 @@ mod topic_plans;
 
 pub(crate) use barriers::lift_barriers;
 pub(crate) use controller::control;
+pub use findings::layout_findings;
 pub(crate) use follower::Follower;
 pub use home::Home;

@@ -306,7 +306,7 @@ pub struct Group {
     pub stored_per_second: f64,
     /// The messages a second that the consumers get, as the average of the last minute; null if a leader has not answered.
     pub consumed_per_second: Option<f64>,
-    /// The time until the lag is gone, if it keeps falling as in the last minute; null if it does not fall.
+    /// The time until the lag is gone, if it keeps falling as in the last minute; 0 if the consumers keep pace, and otherwise null.
     pub catch_up_ms: Option<u64>,
     /// The messages that are popped and not acknowledged.
     #[serde(default)]
@@ -317,6 +317,12 @@ pub struct Group {
     /// The topics whose queues have changed, and in which orderly consumers have to finish the older messages first.
     #[serde(default)]
     pub held_topics: Vec<String>,
+    /// The broker groups whose answering member reaches no leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaderless_brokers: Vec<String>,
+    /// A client id with which several connections are registered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_client_id: Option<String>,
     pub clients: Vec<Client>,
     pub subscriptions: Vec<Subscription>,
     /// The lanes of this consumer group, in the order in which their rules are tried.
@@ -374,6 +380,9 @@ pub struct QueueProgress {
     /// The offset of the oldest deferred message.
     #[serde(default)]
     pub first_deferred: Option<u64>,
+    /// The age of the oldest unconsumed message that is not deferred. It is left out unless the queue has both kinds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undeferred_lag_ms: Option<u64>,
     /// The orderly consumer that holds the queue's lock.
     pub locked_by: Option<String>,
     /// The connected consumer that has last pulled the queue, or has its oldest message in flight.

@@ -95,7 +95,7 @@ rows! {
             .map_or(State(tr!("cell-none"), Some(Severity::Critical)), |node| Cell::Phrase(tr!("cell-node", node))),
         "Members": Count(broker.members.len() as u64),
         "Down": broker.nodes_down(),
-        "Topics": broker.application_topics.map_or(unknown(), Count),
+        "Topics": if broker.members.is_empty() { unknown() } else { Count(broker.topics) },
         "Consumer groups": Count(broker.groups),
         "Connections": Count(broker.connections),
         "Stored/s": Rate(broker.throughput.stored),
@@ -178,7 +178,7 @@ rows! {
     Message, message {
         "Position": message.link(),
         "Stored": Time(message.stored_ms),
-        "Topic": link(message.shown_topic(), Link::Topic),
+        "Topic": link(&message.topic, Link::Topic),
         "Tag": Cell::of(message.tag.as_ref(), Cell::text),
         "Keys": joined(&message.keys),
         "Size": Bytes(message.body.body_bytes),

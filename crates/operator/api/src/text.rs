@@ -97,6 +97,30 @@ pub fn indented_json(bytes: &[u8]) -> Option<String> {
     Some(indented)
 }
 
+/// Replaces JSON's escapes of characters beyond ASCII, such as `\u674e`, by these characters.
+pub fn unescaped_json(json: &str) -> String {
+    let mut plain = String::with_capacity(json.len());
+    let mut rest = json;
+    while let Some(at) = rest.find('\\') {
+        plain.push_str(&rest[..at]);
+        rest = &rest[at..];
+        let unit_at = |at: usize| u16::from_str_radix(rest.get(at..at + 6)?.strip_prefix("\\u")?, 16).ok();
+        let len = match char::decode_utf16([0, 6].into_iter().map_while(unit_at)).next() {
+            Some(Ok(c)) if !c.is_ascii() => {
+                plain.push(c);
+                6 * c.len_utf16()
+            }
+            _ => {
+                let len = if rest.starts_with("\\\\") { 2 } else { 1 };
+                plain.push_str(&rest[..len]);
+                len
+            }
+        };
+        rest = &rest[len..];
+    }
+    plain + rest
+}
+
 /// Returns the name that a variant of an enum has in JSON.
 pub fn name_of(variant: &impl Serialize) -> String {
     if let Ok(Value::String(name)) = serde_json::to_value(variant) { name } else { String::new() }
@@ -208,5 +232,12 @@ mod tests {
             [0, 1023, 1536, u64::MAX].map(format_bytes),
             ["0 B", "1023 B", "1.5 KiB", "16777216.0 TiB"]
         );
+    }
+
+    #[test]
+    fn only_whole_escapes_beyond_ascii_are_replaced() {
+        assert_eq!(unescaped_json(r"\u674e\ud83d\ude00 \\\u00e9"), r"李😀 \\é");
+        let kept = r"\u0022 \\u674e \ud83d \n \u67李 \";
+        assert_eq!(unescaped_json(kept), kept);
     }
 }

@@ -32,7 +32,7 @@ impl Message {
         self.properties.get(names::REAL_TOPIC).filter(|_| waits).unwrap_or(&self.topic)
     }
 
-    /// Returns the topic under which a list shows the message. People know a waiting message by the topic that will get it.
+    /// Returns the topic by which people know the message. The position of a waiting message is not valid in that topic.
     pub fn shown_topic(&self) -> &str {
         if self.is_waiting || self.is_given_up() { self.target_topic() } else { &self.topic }
     }

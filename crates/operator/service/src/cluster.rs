@@ -435,7 +435,15 @@ impl Execution<'_> {
         let mut traced: Vec<_> =
             traces.unwrap_or_default().into_iter().flat_map(|(_, traced)| traced).collect();
         traced.sort_by_key(|trace| trace.consumed_ms);
-        for trace in traced {
+        for mut trace in traced {
+            // Clients leave the namespace out of a trace. A consumer group has the namespace of its topic.
+            let namespace = details.message.topic.split_once('%').map(|(namespace, _)| namespace);
+            let whole = namespace.map(|namespace| format!("{namespace}%{}", trace.group));
+            if let Some(whole) =
+                whole.filter(|whole| details.consumption.iter().any(|known| known.group == *whole))
+            {
+                trace.group = whole;
+            }
             if details.timeline.iter().any(|event| event.group.as_ref() == Some(&trace.group)) {
                 details.timeline.push(traced_event(&trace));
             }

@@ -15,6 +15,8 @@ use crate::merge::{Merge, combined};
 const PATIENCE: Duration = Duration::from_millis(150);
 /// The time to catch up comes from samples of these ages. Clients commit their offsets every 5 s.
 const TREND_AGES_MS: std::ops::Range<i64> = 5000..75_000;
+/// So consumers that keep pace can seem this far behind.
+const USUAL_LAG_MS: u64 = 10_000;
 
 pub(crate) async fn group(fan_out: &FanOut<'_>, get: &GetGroup, now_ms: i64) -> Result<Group, Problem> {
     let call = Call::of(get.clone());
@@ -24,7 +26,9 @@ pub(crate) async fn group(fan_out: &FanOut<'_>, get: &GetGroup, now_ms: i64) -> 
     join_all(asked).await;
     let parts = parts.into_iter().map(|(_, part)| part);
     let group = combined(parts, |_| (), Group::absorb).pop().unwrap_or_default();
-    Ok(Group { catch_up_ms: catch_up_ms(&group.history, group.summary.lag, now_ms), ..group })
+    let keeps_pace = group.summary.lag_ms <= USUAL_LAG_MS && group.consumed_per_second > Some(0.0);
+    let catch_up_ms = catch_up_ms(&group.history, group.summary.lag, now_ms).or(keeps_pace.then_some(0));
+    Ok(Group { catch_up_ms, ..group })
 }
 
 async fn add_pulls(fan_out: &FanOut<'_>, call: &Call, broker: &str, part: &mut Group) {

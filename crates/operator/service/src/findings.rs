@@ -265,7 +265,7 @@ pub(crate) fn needs_diagnosis(group: &GroupSummary) -> bool {
 pub(crate) fn of_group(group: &GroupSummary, details: Option<Group>, now_ms: i64) -> Vec<Finding> {
     let mut found = match details {
         Some(details) => causes_of_lag(&with_present_lag(details, now_ms)),
-        None if needs_diagnosis(group) => vec![Finding::new(
+        None if needs_diagnosis(group) && group.deferred == 0 => vec![Finding::new(
             Warning,
             tr!("finding-it-is-behind", time = format_duration(group.lag_ms)),
             tr!("finding-broker-has-not-answered-in"),
@@ -322,7 +322,7 @@ fn is_consuming(group: &GroupSummary) -> bool {
         && !group.has_conflicts
         && !group.is_paused
         && !is_ended_lane(group)
-        && group.deferred == 0
+        && group.lag > group.deferred
 }
 
 /// Returns the findings that need no details of a group.
@@ -448,17 +448,6 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
         let text = tr!("finding-its-ended-lane-has-not", name = lane.name);
         Finding::new(Info, text, tr!("finding-keep-its-consumers-running-and"))
     }));
-    if !group.drains.is_empty() && group.drains.len() >= group.clients.len() {
-        let remedy = tr!("finding-start-another-consumer-or-run");
-        found.push(Finding::new(Warning, tr!("finding-all-its-consumers-are-drained"), remedy));
-    }
-    if group.is_order_blocked_by_lanes {
-        found.push(Finding::new(
-            Warning,
-            tr!("finding-order-blocked-by-lanes"),
-            tr!("finding-order-blocked-by-lanes-remedy"),
-        ));
-    }
     if group.is_deferring_suspended {
         found.push(Finding::new(
             Warning,
@@ -494,7 +483,8 @@ fn with_present_lag(mut group: Group, now_ms: i64) -> Group {
     group
 }
 
-/// Returns the causes of a lag that only the details of a consumer group show.
+/// Returns the causes of a lag that only the details of a consumer group show. A queue is suspected only if the cluster, the
+/// settings and the connections explain nothing.
 fn causes_of_lag(group: &Group) -> Vec<Finding> {
     let mut found = Vec::new();
     for topic in &group.unreadable_topics {
@@ -504,10 +494,48 @@ fn causes_of_lag(group: &Group) -> Vec<Finding> {
             tr!("finding-change-permission-of-topic-or"),
         ));
     }
-    if needs_diagnosis(&group.summary) && found.is_empty() {
-        found.push(cause_of_lag(group));
+    if !group.drains.is_empty() && group.drains.len() >= group.clients.len() {
+        let remedy = tr!("finding-start-another-consumer-or-run");
+        found.push(Finding::new(Warning, tr!("finding-all-its-consumers-are-drained"), remedy));
+    }
+    if group.is_order_blocked_by_lanes {
+        found.push(Finding::new(
+            Warning,
+            tr!("finding-order-blocked-by-lanes"),
+            tr!("finding-order-blocked-by-lanes-remedy"),
+        ));
+    }
+    let behind = format_duration(group.summary.lag_ms);
+    if !group.leaderless_brokers.is_empty() && group.summary.lag > 0 {
+        let text = tr!("finding-lag-without-leader", behind, brokers = group.leaderless_brokers.join(", "));
+        found.insert(0, Finding::new(Warning, text, tr!("finding-lag-without-leader-remedy")));
+    }
+    let divides_queues = group.popped_topics.is_empty() && !group.summary.is_broadcasting;
+    if let Some(id) = group.shared_client_id.as_ref().filter(|_| divides_queues) {
+        found.push(Finding::new(
+            Warning,
+            tr!("finding-shared-client-id", id),
+            tr!("finding-shared-client-id-remedy"),
+        ));
+    }
+    let rest = without_deferred(group);
+    if needs_diagnosis(&rest.summary) && found.is_empty() {
+        found.push(cause_of_lag(&rest));
     }
     found
+}
+
+/// Takes the deferred messages out of the queues and the ages, as they say nothing about the pace of the consumers.
+fn without_deferred(group: &Group) -> Group {
+    let mut rest = group.clone();
+    if rest.summary.deferred > 0 {
+        for queue in rest.queues.iter_mut().filter(|queue| queue.deferred > 0) {
+            queue.lag -= queue.deferred;
+            queue.lag_ms = queue.undeferred_lag_ms.unwrap_or(0);
+        }
+        rest.summary.lag_ms = rest.queues.iter().map(|queue| queue.lag_ms).max().unwrap_or(0);
+    }
+    rest
 }
 
 /// Adds the present lag to a group's history, and says why the group lags.
@@ -611,11 +639,9 @@ fn cause_of_lag(group: &Group) -> Finding {
             let message = message_at(worst, offset);
             let position = format!("{} {}/{offset}", worst.topic, worst.name());
             let remedy = match message {
-                Some(_) => tr!(
-                    "finding-one-consumer-hangs-message-blocks",
-                    show = format!("raftmq message show {position}"),
-                    skip = format!("raftmq message skip {position} --group {name}")
-                ),
+                Some(_) => {
+                    tr!("finding-stuck-queue-remedy", show = format!("raftmq message show {position}"))
+                }
                 None => tr!("finding-find-out-from-consumers-logs"),
             };
             Finding { message, ..Finding::new(Warning, text, remedy) }
@@ -715,6 +741,27 @@ mod tests {
                 .contains("catching up")
         );
         assert!(cause(&[0], |group| group.summary.consumers = 2).contains("are idle"));
+    }
+
+    #[test]
+    fn outer_causes_come_before_a_queue_and_deferred_messages_hide_none() {
+        assert!(
+            cause(&[0, 5], |group| group.leaderless_brokers.push("a".into())).ends_with("a has no leader.")
+        );
+        assert!(
+            cause(&[0, 5], |group| group.shared_client_id = Some("c".into())).ends_with("same client id c.")
+        );
+        assert!(cause(&[0, 5], |group| group.drains.push(Drain::default())).contains("are drained"));
+        let beside_deferred = |age_ms| {
+            cause(&[0, 5], |group| {
+                group.summary.deferred = 1;
+                group.summary.is_deferred_matched = true;
+                group.queues[1].deferred = 1;
+                group.queues[1].undeferred_lag_ms = Some(age_ms);
+            })
+        };
+        assert_eq!(beside_deferred(1000), "");
+        assert!(beside_deferred(60_000).ends_with("waits at offset 96."));
     }
 
     #[test]

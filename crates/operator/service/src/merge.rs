@@ -232,6 +232,8 @@ impl Merge for Group {
         self.unreadable_topics = combined(topics, String::clone, |_, _| {});
         self.held_topics =
             combined(self.held_topics.drain(..).chain(other.held_topics), String::clone, |_, _| {});
+        self.leaderless_brokers.extend(other.leaderless_brokers);
+        self.shared_client_id = self.shared_client_id.take().or(other.shared_client_id);
         self.in_flight += other.in_flight;
         self.popped_topics =
             combined(self.popped_topics.drain(..).chain(other.popped_topics), String::clone, |_, _| {});

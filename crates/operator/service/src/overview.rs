@@ -12,7 +12,7 @@ use raftmq_cluster::brokers::RemoteMember;
 use raftmq_cluster::call::{Call, MemberReport};
 use raftmq_cluster::fan_out::FanOut;
 use raftmq_cluster::polling::{Polled, Poller};
-use raftmq_cluster::reachable_address;
+use raftmq_cluster::{layout_findings, reachable_address};
 use raftmq_message::topic::TRANS_CHECK_MAX_TIME_TOPIC;
 use tokio::time::timeout;
 
@@ -23,6 +23,8 @@ use crate::{archive, consumption, findings};
 
 /// The time for which an answer waits for the other members.
 const PATIENCE: Duration = Duration::from_millis(100);
+/// The same if nothing else would be known about a broker group.
+const ONLY_ANSWER_PATIENCE: Duration = Duration::from_millis(1500);
 /// The time for which the overview waits for the details of a consumer group that lags.
 const DIAGNOSIS_PATIENCE: Duration = Duration::from_millis(400);
 /// The last report of a member that is late is used up to this age.
@@ -44,23 +46,47 @@ impl Reports {
     }
 
     async fn of_broker(&self, fan_out: &FanOut<'_>, name: &str) -> BrokerReports {
-        let ask = async |member: RemoteMember| {
-            let answer = fan_out.brokers.query_member(&member, &Call::Report);
-            let request = async move { serde_json::from_value(answer.await.ok()?.result.ok()?).ok() };
-            (
-                self.0.poll(&format!("{member:?} {:?}", Language::current()), PATIENCE, request).await,
-                member.address,
-            )
-        };
         let own = fan_out.brokers.running(name).map(|member| Arc::new(member.report()));
         let mut all = BrokerReports { name: name.to_owned(), reports: Vec::from_iter(own), late: Vec::new() };
-        for (polled, address) in
-            join_all(fan_out.brokers.other_members(&fan_out.directory, name).into_iter().map(ask)).await
-        {
+        let others = Vec::from_iter(fan_out.brokers.other_members(&fan_out.directory, name));
+        let direct = || others.iter().map(|member| (member, None)).collect();
+        self.collect(fan_out, &mut all, direct(), PATIENCE).await;
+        if all.reports.is_empty() && !std::mem::take(&mut all.late).is_empty() {
+            self.collect(fan_out, &mut all, direct(), ONLY_ANSWER_PATIENCE).await;
+        }
+        if let [shared @ RemoteMember { in_own_group: None, .. }] = &others[..] {
+            let hidden = all.broker().members.into_iter().filter(|member| member.version.is_none());
+            self.collect(
+                fan_out,
+                &mut all,
+                hidden.map(|member| (shared, Some(member.node))).collect(),
+                PATIENCE,
+            )
+            .await;
+        }
+        all
+    }
+
+    /// Asks each member for its own report, or for that of another node.
+    async fn collect(
+        &self,
+        fan_out: &FanOut<'_>,
+        all: &mut BrokerReports,
+        asked: Vec<(&RemoteMember, Option<u64>)>,
+        patience: Duration,
+    ) {
+        let mut polls = Vec::new();
+        for (member, node) in asked {
+            let answer = fan_out.brokers.query_member(member, &node.map_or(Call::Report, Call::ReportOf));
+            let request = async move { serde_json::from_value(answer.await.ok()?.result.ok()?).ok() };
+            let peer = format!("{member:?} {node:?} {:?}", Language::current());
+            polls.push(async move { (self.0.poll(&peer, patience, request).await, member.address.clone()) });
+        }
+        for (polled, address) in join_all(polls).await {
             match polled {
                 // Members may share an address, and another broker may have taken one over.
                 Polled::Answered(report)
-                    if report.view.name == name
+                    if report.view.name == all.name
                         && all.reports.iter().all(|known| known.node != report.node) =>
                 {
                     all.reports.push(report);
@@ -69,7 +95,6 @@ impl Reports {
                 _ => {}
             }
         }
-        all
     }
 
     async fn of_brokers(&self, fan_out: &FanOut<'_>, names: Vec<&str>) -> Vec<BrokerReports> {
@@ -128,6 +153,7 @@ impl Reports {
         for (broker, all) in brokers.iter().zip(&reports) {
             findings.extend(findings::of_unreported_members(broker, &all.late));
         }
+        findings.extend(Box::pin(layout_findings(node, &brokers)).await);
         findings.extend(of_groups.into_iter().chain(of_transactions));
         for (address, routed) in name_servers.iter().zip(routes) {
             findings.extend(routed.iter().flat_map(|routed| missing_routes(address, routed, &brokers)));
@@ -193,7 +219,8 @@ impl Reports {
 
 /// Returns the findings about the consumer groups that need attention most, each with its cause.
 async fn of_consumer_groups(fan_out: &FanOut<'_>, now_ms: i64) -> Vec<Finding> {
-    let parts = timeout(PATIENCE, fan_out.execute::<Vec<GroupSummary>>(None, Call::TroubledGroups)).await;
+    let parts =
+        timeout(ONLY_ANSWER_PATIENCE, fan_out.execute::<Vec<GroupSummary>>(None, Call::TroubledGroups)).await;
     if parts.is_err() {
         fan_out.warn(tr!("answer-broker-has-not-answered-in"));
     }
@@ -223,7 +250,7 @@ async fn of_transactions(fan_out: &FanOut<'_>, now_ms: i64) -> Vec<Finding> {
     let get = Call::of(GetTopic { topic: TRANS_CHECK_MAX_TIME_TOPIC.to_owned() });
     let oldest = Call::of(ListTransactions { limit: Some(1), ..Default::default() });
     let both = join(fan_out.execute::<Topic>(None, get), fan_out.execute::<Page<Transaction>>(None, oldest));
-    let Ok((given_up, open)) = timeout(PATIENCE, Box::pin(both)).await else { return Vec::new() };
+    let Ok((given_up, open)) = timeout(ONLY_ANSWER_PATIENCE, Box::pin(both)).await else { return Vec::new() };
     let of_given_up =
         |(broker, topic): (String, Topic)| findings::of_given_up_transactions(&broker, &topic, now_ms);
     let of_open =

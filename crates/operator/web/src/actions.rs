@@ -167,8 +167,9 @@ async fn dead_letters(visit: &mut Visit, resend: &ResendDeadLetters) -> Markup {
         }
     }
     html! {
+        @if messages.iter().any(|message| message.resent_ms.is_some()) { p.notice.warning { (tr!("ui-resent-before")) } }
         @if !messages.is_empty() {
-            (fixed_table(tr!("ui-dead-letters"), &Table::of_dead_letters(&messages).without(&["Resent"])))
+            (fixed_table(tr!("ui-dead-letters"), &Table::of_dead_letters(&messages)))
         }
     }
 }

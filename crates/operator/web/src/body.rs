@@ -1,7 +1,7 @@
 //! Shows the body of a message: as coloured JSON, as text or as a hex dump.
 
 use maud::{Markup, html};
-use raftmq_api::text::{format_bytes, hex_dump, indented_json, many_lines};
+use raftmq_api::text::{format_bytes, hex_dump, indented_json, many_lines, unescaped_json};
 use raftmq_api::{Body, tr};
 
 /// A page shows this many bytes of a body.
@@ -56,7 +56,7 @@ pub(crate) fn body(body: &Body, view: BodyView, url: Option<&str>) -> Markup {
                 @match view {
                     BodyView::Hex => (hex_dump(shown)),
                     BodyView::Text => (many_lines(shown)),
-                    BodyView::Json => (coloured(&indented_json(shown).map_or_else(|| many_lines(shown), many_lines))),
+                    BodyView::Json => (coloured(&indented_json(shown).map_or_else(|| many_lines(shown), |json| many_lines(unescaped_json(&json))))),
                 }
             }
             @if (shown.len() as u64) < body.body_bytes {

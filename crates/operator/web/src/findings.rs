@@ -45,7 +45,6 @@ impl Visit {
             }
             @if let Some(message) = &finding.message {
                 (self.link(tr!("ui-show-message"), name, message.clone()))
-                @if finding.severity != Severity::Info || page_group.is_some() { (self.button(tr!("ui-skip-message"), "", SkipMessage::new(name, message.clone()))) }
             }
             @if let Some(group) = &finding.group {
                 (self.link(tr!("ui-open"), group, GetGroup { group: group.clone() }))

@@ -50,6 +50,12 @@ impl LocalMember {
         registry.consumer_clients(group).iter().map(|client| self.client(role, group, client)).collect()
     }
 
+    pub(super) fn shared_client_id(&self, group: &str) -> Option<String> {
+        let mut ids = self.broker().clients().consumer_ids(group);
+        ids.sort_unstable();
+        ids.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone())
+    }
+
     pub(super) fn list_clients(&self, list: &ListClients) -> Result<Page<Client>, Problem> {
         let matches = matcher(list.search.as_deref());
         let start = list.after.as_deref().map(id_and_group);

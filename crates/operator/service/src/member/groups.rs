@@ -11,6 +11,7 @@ use raftmq_broker::archive::without_waiting;
 use raftmq_broker::consume::owed::{LiteLag, is_bound};
 use raftmq_broker::metadata::{AttributeError, GroupChange, GroupDeletion, MetadataError, perm};
 use raftmq_broker::observe::traffic::TrafficKind;
+use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{SubscriptionGroup, short_id};
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
@@ -231,6 +232,14 @@ impl LocalMember {
             lag_ms: self.age_ms(std::slice::from_ref(backlog)),
             deferred: backlog.deferred(),
             first_deferred: backlog.first_deferred(),
+            undeferred_lag_ms: (1..backlog.lag())
+                .contains(&backlog.deferred())
+                .then(|| {
+                    let stored_ms = QueueReader::new(broker.replica(), &topics[*at].name, backlog.queue_id)
+                        .reported_ms(backlog.first)?;
+                    u64::try_from(self.now_ms() - stored_ms).ok()
+                })
+                .flatten(),
             consumer: consumer(&topics[*at].name, backlog.queue_id),
             pulled_ms: last_pull(&topics[*at].name, backlog.queue_id).map(|pull| pull.time_ms),
             locked_by: locks.get(&(&topics[*at].name, backlog.queue_id)).map(|id| (*id).clone()),
@@ -256,6 +265,8 @@ impl LocalMember {
                 .map(|(topic, queue, _)| self.backlog(name, topic, *queue).in_flight())
                 .sum::<u64>()
                 + children.in_flight,
+            leaderless_brokers: Vec::from_iter((!self.server.is_serving()).then(|| self.name().to_owned())),
+            shared_client_id: self.shared_client_id(name),
             held_topics: self.held_topics(name),
             popped_topics: own_topics.filter(is_popped).cloned().collect(),
             summary: self.thorough(self.summary_with(&group, children)),

@@ -3,6 +3,7 @@
 use raftmq_api::*;
 use raftmq_broker::consume::owed::{Fate, is_bound, light_readers, lite_place};
 use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
+use raftmq_broker::queue::QueueKind;
 use raftmq_message::RecordView;
 
 use super::local::LocalMember;
@@ -70,8 +71,12 @@ impl LocalMember {
             }
         }
         let consumption: Vec<_> = groups.into_iter().map(consumption).collect();
+        let mut message = self.decode(&record, BODY_BYTES_MAX, &mut 0)?;
+        if let (QueueKind::DeadLetters { group }, Some(letter)) = (QueueKind::of_topic(topic), &view) {
+            message.resent_ms = self.resent_ms(group, letter).ok().flatten();
+        }
         let mut timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
         timeline.extend(with_copies.is_partial.then(|| event(EventKind::Unknown, None)));
-        Ok(MessageDetails { message: self.decode(&record, BODY_BYTES_MAX, &mut 0)?, consumption, timeline })
+        Ok(MessageDetails { message, consumption, timeline })
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::Range;
 
 use bytes::Bytes;
+use raftmq_api::text::unescaped_json;
 use raftmq_api::time::{Position, parse_time};
 use raftmq_api::*;
 use raftmq_broker::archive::BLOCK_BYTES;
@@ -61,8 +62,11 @@ fn property_bytes_of(message: &Message) -> usize {
 }
 
 pub(super) fn contains(message: &MessageExt, text: &str) -> bool {
+    let has_text = |body: &str| {
+        body.contains(text) || !text.is_ascii() && body.contains("\\u") && unescaped_json(body).contains(text)
+    };
     message.keys().into_iter().flat_map(split_keys).any(|key| key.contains(text))
-        || message.body.utf8_chunks().any(|chunk| chunk.valid().contains(text))
+        || message.body.utf8_chunks().any(|chunk| has_text(chunk.valid()))
 }
 
 /// Estimates the archived blocks that consecutive messages of some queues need.

@@ -96,6 +96,10 @@ impl LocalMember {
             }
             // A report reads only memory, and must not wait for slow queries.
             Call::Report => Ok(json!(self.report())),
+            Call::ReportOf(node) if node == self.node.node_id => Ok(json!(self.report())),
+            Call::ReportOf(node) => {
+                Box::pin(self.ask(node, Call::Report.to_command())).await.and_then(|answer| answer.result)
+            }
             Call::Demands if self.is_leader() => Ok(json!(self.broker().pace().demands())),
             query => match self.broker().replica().other_leader().filter(|_| query.needs_leader()) {
                 Some(leader) => {

@@ -1,7 +1,7 @@
 //! The state of one member, now and as samples for its history.
 
 use raftmq_api::*;
-use raftmq_broker::observe::traffic::{TopicTrafficKind, TrafficKind};
+use raftmq_broker::observe::traffic::TrafficKind;
 use raftmq_cluster::call::MemberReport;
 use raftmq_raft::{DesiredRole, GroupStatus, MemberStatus, Role};
 
@@ -82,10 +82,11 @@ impl LocalMember {
         let rejected = self.server.refused_sends().0[1];
         self.history.lock().add_throughput(Throughput { time_ms, stored, delivered, rejected });
         let traffic = self.broker().traffic();
-        let written = traffic.by_topic().into_iter().filter(|totals| totals.kind == TopicTrafficKind::Put);
-        let rates = written
-            .map(|totals| (traffic.messages_per_second(&totals.topic, TrafficKind::Put), totals.topic));
-        let rates = rates.collect();
+        let topics = self.state().topics.all();
+        let rates = topics
+            .iter()
+            .map(|topic| (traffic.messages_per_second(&topic.name, TrafficKind::Put), &*topic.name));
+        let rates = rates.filter(|(rate, _)| *rate > 0.0).map(|(rate, name)| (rate, name.into())).collect();
         self.history.lock().add_rates(time_ms, rates);
         let offsets = &self.state().offsets;
         let children = offsets.children.count().max(self.broker().replica().store().children().totals().0);

@@ -15,7 +15,7 @@ use crate::tables::fixed_table;
 use crate::visit::{Visit, url_of};
 use crate::widgets::{Tab, facts, tabs};
 
-const SHOWN_TIMELINES_MAX: usize = 3;
+const SHOWN_TIMELINES_MAX: usize = 10;
 const TIMES: [Choice; 3] = [Choice::Any, Choice::Age, Choice::Time];
 
 pub(super) async fn browse(visit: &mut Visit, query: ListMessages) -> Result<View, Problem> {
@@ -80,17 +80,28 @@ pub(super) async fn search(visit: &mut Visit, query: SearchMessages) -> Result<V
     Ok(View::of_section(Section::Search, content))
 }
 
-/// Shows the timelines of the newest messages that a search finds. The list below them reports any error.
+/// Shows the timelines of the newest messages that a search finds, failures first. The list below them reports any error.
 async fn timelines(visit: &mut Visit, query: SearchMessages) -> Markup {
     let found =
         visit.call(SearchMessages { sort: None, ..query }).await.map(|page| page.items).unwrap_or_default();
+    let distinct = distinct_messages(&found);
+    let mut shown = Vec::new();
+    for message in distinct.iter().take(SHOWN_TIMELINES_MAX) {
+        shown.extend(visit.call(message.query()).await.map(|details| (message, details.timeline)));
+    }
+    let lacks = |timeline: &[Event], kind: EventKind| timeline.iter().all(|event| event.kind != kind);
+    shown.sort_by_key(|(_, timeline)| {
+        [EventKind::DeadLetter, EventKind::RetryDue].map(|kind| lacks(timeline, kind))
+    });
     html! {
-        @for message in distinct_messages(&found).into_iter().take(SHOWN_TIMELINES_MAX) {
-            @if let Ok(details) = visit.call(message.query()).await {
-                h2 { (tr!("ui-timeline")) " " bdi.long { (one_line(message.shown_topic())) " " (one_line(message.position())) } }
-                (fixed_table(tr!("ui-events"), &Table::of(&details.timeline)))
+        @for (message, timeline) in &shown {
+            h2 {
+                (tr!("ui-timeline")) " "
+                bdi.long { (one_line(message.shown_topic())) @if message.shown_topic() == message.topic { " " (one_line(message.position())) } }
             }
+            (fixed_table(tr!("ui-events"), &Table::of(timeline)))
         }
+        @if shown.len() < distinct.len() { p.hint { (tr!("ui-further-timelines", shown = shown.len(), found = distinct.len())) } }
         @if !found.is_empty() { h2 { (tr!("ui-messages-and-their-copies")) } }
     }
 }
