@@ -51,6 +51,7 @@ mod reply;
 mod tests;
 
 pub use broker_server::{BrokerServer, start, vip_address};
+pub use client_port::NodePort;
 pub use group::broadcasters::BroadcasterName;
 pub use group::config::BrokerConfig;
 pub use group::neighbours::LocalGroups;
@@ -61,7 +62,6 @@ pub use group::stats::BrokerStats;
 pub use group::transaction_checks::TransactionReport;
 pub use group::user_lookup::{UserLookup, UsersByGroup};
 pub use group::users::{Lockout, UserChangeError};
-pub use grpc::node_port::NodePort;
 pub use limits::Limits;
 pub use metrics::{BrokerMetrics, ConnectionCount, TopicMetrics};
 pub use name_servers::name_lookup::BrokerLookup;

@@ -2,7 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `opening`, `node_port`, `tunnel` | recognize a gRPC connection, and find a member for it |
+//! | `opening`, `tunnel` | recognize a gRPC connection, and pass it on if this node has no member |
 //! | `connection` | task that serves one HTTP/2 connection |
 //! | `service` | one call, from its headers to its response |
 //! | `gateway` | finds the broker group that a call is for |
@@ -42,7 +42,6 @@ mod legs;
 mod lite;
 mod lite_relay;
 mod methods;
-pub(crate) mod node_port;
 pub(crate) mod opening;
 mod output;
 mod producing;
@@ -55,5 +54,5 @@ mod service;
 mod shared_telemetry;
 mod spelled_names;
 mod telemetry;
-mod tunnel;
+pub(crate) mod tunnel;
 pub(crate) mod uplink;

@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 16 * 1024;
 /// The member is probed if it has been silent for this long after bytes of the client, and then has as long again.
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
 
-pub(super) struct Tunnel<'a> {
+pub(crate) struct Tunnel<'a> {
     process: &'a ProcessContext,
     greeting: Greeting,
     uplink: Stream,
@@ -26,7 +26,7 @@ pub(super) struct Tunnel<'a> {
 
 impl<'a> Tunnel<'a> {
     /// Returns `None` if no member accepts the client.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         process: &'a ProcessContext,
         peer: SocketAddr,
         is_encrypted: bool,
@@ -37,7 +37,7 @@ impl<'a> Tunnel<'a> {
     }
 
     /// Returns when one side has ended, or when the member hangs. The client then connects again.
-    pub(super) async fn pass(self, client: Stream) -> io::Result<()> {
+    pub(crate) async fn pass(self, client: Stream) -> io::Result<()> {
         let Self { process, greeting, uplink, address } = self;
         client.keep_alive(KEEP_ALIVE)?;
         let (from_client, to_client) = split(client);
