@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 
 from deployed.clients import CLIENTS, GO_GRPC, GO_REMOTING, JAVA_GRPC, JAVA_REMOTING, PYTHON_GRPC, Client
 from deployed.events.crashes import Die, Hang
@@ -36,6 +36,7 @@ class Plan:
     name: str
     clients: Sequence[Client]
     events: Sequence[Event]
+    _: KW_ONLY
     has_balancer: bool = False
     # The clients reach nothing but one mapped port of node 1.
     has_mapped_port: bool = False
@@ -122,7 +123,9 @@ def draw_plan(seed: int, families: Sequence[str]) -> Plan:
             seconds = dice.randint(5, 15)
             waits_for_mark = isinstance(event, (Resize, Spread, Retire)) and seconds % 2 == 0
             events[index] = During(event, seconds, Kill(dice.randrange(Plan.brokers)), waits_for_mark)
-    return Plan(f"seed-{seed}", clients, events, has_balancer, has_old_topics, seed=seed)
+    return Plan(
+        f"seed-{seed}", clients, events, has_balancer=has_balancer, has_old_topics=has_old_topics, seed=seed
+    )
 
 
 DEPLOYMENT_PARTS: dict[str, list[Event]] = {
