@@ -422,16 +422,29 @@ struct AbsentGroup {
     revoked: String,
 }
 
+impl Cluster {
+    /// Returns the token of the new user.
+    fn add_owner(&self, name: &str) -> String {
+        let output = self.succeed(1, &format!("user add {name} --role own"));
+        output.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_owned()
+    }
+
+    /// Kills the founders, restores broker-a on node 1, and returns its client address.
+    fn restore_first_group(&mut self) -> SocketAddr {
+        FOUNDERS.into_iter().for_each(|node| self.kill(node));
+        fs::remove_dir_all(self.folder.path("n1")).unwrap();
+        self.folder.expect("restore backups --dir n1 --id 1 --broker broker-a", 0, "");
+        let [raft, name_server] = [PortKind::Raft, PortKind::NameServer].map(|kind| self.address(1, kind));
+        self.spawn(1, &format!("--peers 1={raft} --namesrv {name_server} --segment-size 1MiB"));
+        self.client_address(1, 10_911)
+    }
+}
+
 impl AbsentGroup {
     fn add(flags: &str) -> Self {
         let mut cluster = Cluster::with_access_control();
         cluster.start(&FOUNDERS);
-        let add = |name: &str| {
-            let output = cluster.succeed(1, &format!("user add {name} --role own"));
-            output.lines().find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_owned()
-        };
-        let kept = add("alice");
-        let revoked = add("bob");
+        let [kept, revoked] = ["alice", "bob"].map(|name| cluster.add_owner(name));
         cluster.start(&[4]);
         cluster.succeed(1, &format!("cluster add-broker broker-b --replicas 1 --yes {flags}"));
         let broker_b = cluster.client_address(4, 10_921);
@@ -509,12 +522,8 @@ fn restored_first_broker_group_checks_its_users_against_one_that_registers_late(
     cluster.succeed(1, "backup backups --broker broker-a");
     cluster.run(1, "user remove bob --yes");
     wait_until("the removal", || !cluster.succeed(4, "user list --broker broker-b").contains("bob"));
-    (1..=4).for_each(|node| cluster.kill(node));
-    fs::remove_dir_all(cluster.folder.path("n1")).unwrap();
-    cluster.folder.expect("restore backups --dir n1 --id 1 --broker broker-a", 0, "");
-    let [raft, name_server] = [PortKind::Raft, PortKind::NameServer].map(|kind| cluster.address(1, kind));
-    cluster.spawn(1, &format!("--peers 1={raft} --namesrv {name_server} --segment-size 1MiB"));
-    let broker_a = cluster.client_address(1, 10_911);
+    cluster.kill(4);
+    let broker_a = cluster.restore_first_group();
     wait_until("the logins", || broker_code(broker_a, &kept) == ACCEPTED);
     cluster.start(&[4]);
     wait_until("the check", || !cluster.succeed(1, "user list --broker broker-a").contains("bob"));
@@ -523,6 +532,23 @@ fn restored_first_broker_group_checks_its_users_against_one_that_registers_late(
             broker_code(broker, &kept) == ACCEPTED && broker_code(broker, &revoked) != ACCEPTED
         });
     }
+}
+
+#[test]
+fn first_broker_group_that_is_restored_from_before_its_scaling_never_accepts_a_revoked_login() {
+    let mut cluster = Cluster::with_access_control();
+    cluster.start(&FOUNDERS);
+    let [kept, revoked] = ["alice", "bob"].map(|name| cluster.add_owner(name));
+    cluster.succeed(1, "backup backups");
+    cluster.start(&[4]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    cluster.succeed(1, "user remove bob --yes");
+    let broker_a = cluster.restore_first_group();
+    wait_until("the logins", || {
+        assert_ne!(broker_code(broker_a, &revoked), ACCEPTED);
+        broker_code(broker_a, &kept) == ACCEPTED
+    });
+    assert_ne!(broker_code(broker_a, &revoked), ACCEPTED);
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Hands each new connection of a client to the protocol that it speaks.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,9 +53,13 @@ pub(crate) fn serve_client(context: &Arc<GroupContext>, groups: LocalGroups, acc
                 let state = context.process.open_grpc_connection(peer, stream.is_encrypted());
                 Box::pin(grpc::connection::serve(context, Entrance::OwnPort(groups), stream, state)).await;
             }
-            Ok((stream, Protocol::Uplink)) => {
-                if let Err(error) = Box::pin(serve_uplink(context, groups, stream, (permit, claim))).await {
-                    tracing::debug!(%peer, %error, "an uplink is refused");
+            Ok((mut stream, Protocol::Uplink)) => {
+                let greeting = Box::pin(timeout(GREETING_TIME_MAX, Greeting::accept(&context, &mut stream))).await;
+                drop(permit);
+                drop(claim);
+                match greeting.unwrap_or_else(|late| Err(late.into())) {
+                    Ok((greeting, client)) => Box::pin(serve_uplink(context, groups, stream, greeting, client)).await,
+                    Err(error) => tracing::debug!(%peer, %error, "an uplink is refused"),
                 }
             }
             Ok((mut stream, Protocol::Remoting)) => {
@@ -72,12 +75,11 @@ pub(crate) fn serve_client(context: &Arc<GroupContext>, groups: LocalGroups, acc
 async fn serve_uplink(
     context: Arc<GroupContext>,
     groups: LocalGroups,
-    mut stream: Stream,
-    of_node: impl Send,
-) -> io::Result<()> {
+    stream: Stream,
+ greeting: Greeting,
+ peer: SocketAddr,
+) {
     let process = context.process.clone();
-    let (greeting, peer) = timeout(GREETING_TIME_MAX, Greeting::accept(&context, &mut stream)).await??;
-    drop(of_node);
     if let Some(_permit) = process.connection_limit.try_admit(peer)
         && let Some(_claim) = process.admit_connection(peer)
     {
@@ -85,7 +87,6 @@ async fn serve_uplink(
         let state = process.open_grpc_connection(peer, greeting.is_encrypted);
         grpc::connection::serve(context, entrance, stream, state).await;
     }
-    Ok(())
 }
 
 /// Serves gRPC clients on the ports that belong to a whole node, whether or not it has a member of any broker group.

@@ -8,6 +8,9 @@ use raftmq_raft::GroupId;
 use crate::group::group_context::GroupContext;
 use crate::group::user_lookup::UsersByGroup;
 
+/// Running broker groups register at a name server within this time after its start.
+const REGISTRATION_TIME_MS: u64 = 3000;
+
 impl GroupContext {
     /// Returns the time at which this broker group was restored or recovered, if its users have not been checked since.
     ///
@@ -27,8 +30,8 @@ impl GroupContext {
     }
 
     /// Returns true if a lookup has reached every broker group. The name servers of a restored first broker group have only
-    /// just started, so its layout has to say which broker groups exist.
+    /// just started, so its layout has to say which broker groups exist, and those that were added since need time to register.
     pub(crate) fn is_whole_cluster(&self, found: &UsersByGroup) -> bool {
-        found.is_complete() && (self.state.layout.get().is_none() || found.covers_layout)
+        found.is_complete() && self.process.uptime_ms() >= REGISTRATION_TIME_MS && (self.state.layout.get().is_none() || found.covers_layout)
     }
 }

@@ -71,17 +71,20 @@ impl Keeper {
     }
 }
 
-/// Watches a connection over which an old C++ consumer sends messages back but does not pull, as when its route has a host name.
+/// Watches a connection over which an old C++ consumer sends messages back but neither pulls nor answers probes, as when its
+/// route has a host name with several addresses.
 /// The client drops send-backs while such a connection opens and when it breaks, so it has to go back at both times.
 #[derive(Default)]
 pub(super) struct SendBackWatch {
     /// The consumer groups that have sent messages back, each with true if it pulls over another connection.
     groups: BTreeMap<String, bool>,
+    pub(super) is_probed: bool,
 }
 
 impl SendBackWatch {
     pub(super) fn observe(&mut self, context: &GroupContext, channel: &Channel, command: &Command) {
         if Keeper::of(command) == Some(Keeper::Broker)
+            && !self.is_probed
             && let Some(group) = command.ext.get("group")
             && !self.groups.contains_key(&*group)
             && context.state.groups.has(&group)

@@ -27,7 +27,8 @@ pub(super) fn name_store_host(
     mut is_usable: impl FnMut(SocketAddr) -> bool,
 ) {
     let SocketAddr::V4(own) = host else { return };
-    let bytes = [own.ip().octets(), u32::from(own.port()).to_be_bytes()].concat();
+    let bytes = [own.ip().octets(), u32::from(own.port()).to_be_bytes()];
+    let bytes = bytes.as_flattened();
     for run in runs {
         let mut copy = None;
         let mut start = 0;
@@ -35,7 +36,7 @@ pub(super) fn name_store_host(
             if record.store_host().is_ipv4() && record.store_host() != host && !is_usable(record.store_host())
             {
                 let at = start + store_timestamp_at(record.sys_flag()) + size_of::<i64>();
-                copy.get_or_insert_with(|| run.to_vec())[at..][..bytes.len()].copy_from_slice(&bytes);
+                copy.get_or_insert_with(|| run.to_vec())[at..][..bytes.len()].copy_from_slice(bytes);
             }
             start += record.total_size();
         }

@@ -442,3 +442,45 @@ async fn old_cpp_consumer_goes_back_when_a_second_connection_for_its_send_backs_
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_with_a_host_name_commits_only_while_its_second_connection_lasts() {
+    let cluster = TestCluster::start_with_shared_address(Some("localhost:1"), &[], |_| World::system()).await;
+    let at = cluster.leader().await;
+    let broker = &cluster.members[at].0.context.broker;
+    let mut producer = cluster.client(at).await;
+    for _ in 0..5 {
+        producer.call_ok(send("T", "x")).await;
+    }
+    assert!(broker.replica().wait_until_visible().await);
+    let commit = |offset| {
+        let fields = [("consumerGroup", CONSUMER_GROUP), ("topic", "T"), ("queueId", "0"), ("commitOffset", offset)];
+        Command::request(request::UPDATE_CONSUMER_OFFSET, fields.into_iter().collect())
+    };
+    let is_answered = async |client: &mut Client, request, mut second: Option<&mut Client>| {
+        client.write([from_cpp(63, request)]).await;
+        while let Some(command) = client.read().await {
+            if command.is_response() {
+                return true;
+            } else if let Some(second) = &mut second {
+                second.reply(&Command::response_to(&command, response::SYSTEM_ERROR)).await;
+            }
+        }
+        false
+    };
+    // The second connection is first replaced, and then silent. A balancer leads it to any member.
+    for (member, is_replaced, start, proved) in [(at, true, 0, "1"), ((at + 1) % 3, false, 1, "2")] {
+        let (mut client, mut second) = (cluster.client(member).await, cluster.client(at).await);
+        for offset in [start, 4] {
+            let mut request = pull("T", offset, 0, "*");
+            request.ext.set("sysFlag", "7").set("commitOffset", &offset.to_string());
+            assert!(is_answered(&mut client, request, Some(&mut second)).await);
+            assert_eq!(broker.offsets().get(CONSUMER_GROUP, "T", 0), Some(start as u64));
+        }
+        assert!(is_answered(&mut client, commit(proved), Some(&mut second)).await);
+        let mut third = cluster.client(at).await;
+        assert!(!is_answered(&mut client, commit("5"), is_replaced.then_some(&mut third)).await);
+        assert_eq!(broker.offsets().get(CONSUMER_GROUP, "T", 0), proved.parse().ok());
+    }
+    cluster.stop().await;
+}

@@ -31,16 +31,17 @@ impl SubscriptionPlan<'_> {
             return Ok(None);
         };
         ready.follow_group(group);
-        if let Some(client_id) = receive.client_id.clone().filter(|_| !lite.is_wildcard) {
+        let client_id = receive.client_id.clone().filter(|_| !lite.is_wildcard);
+        let subscriber = client_id.map(|client_id| Subscriber { group: group.name.clone(), parent: parent.name.clone(), client_id });
+        if let Some(subscriber) = &subscriber {
             let replica = &self.sources.replica;
-            let subscriber = Subscriber { group: group.name.clone(), parent: parent.name.clone(), client_id };
-            let names = replica.state().lite_subscriptions.names_of(&subscriber);
+            let names = replica.state().lite_subscriptions.names_of(subscriber);
             ready.follow_names(names, replica.store().children(), self.topic);
         }
         let mut collection = self.begin(receive, group);
         self.unreadable = None;
         let first_command = self.round.commands.len();
-        let outcome = self.collect_children(&mut collection, parent, &mut ready);
+        let outcome = self.collect_children(&mut collection, parent, &mut ready, subscriber.as_ref());
         self.children = Some(ready);
         if !collection.planned.0.batches.is_empty() {
             return Ok(Some(collection.planned));
@@ -56,6 +57,7 @@ impl SubscriptionPlan<'_> {
         collection: &mut Collection<'_>,
         parent: &Topic,
         ready: &mut ReadyChildren,
+        subscriber: Option<&Subscriber>,
     ) -> Result<(), Error> {
         let children = self.sources.replica.store().children();
         ready.continue_pass(children, self.topic);
@@ -74,7 +76,7 @@ impl SubscriptionPlan<'_> {
                 |child: &ChildQueue<'_>| ready.is_wildcard || ready.names.contains(child.name.as_str());
             let Some(child) = children.get(self.topic, queue_id).filter(is_read) else { continue };
             let is_done =
-                self.collect_child(collection, parent, &ChildReader::new(&self.sources.replica, child));
+                self.collect_child(collection, parent, &ChildReader::new(&self.sources.replica, child), subscriber);
             if is_done != Ok(true) {
                 deferred.push(queue_id);
                 outcome = is_done.map(drop);
@@ -93,12 +95,16 @@ impl SubscriptionPlan<'_> {
         collection: &mut Collection<'_>,
         parent: &Topic,
         child: &ChildReader<'_>,
+        subscriber: Option<&Subscriber>,
     ) -> Result<bool, Error> {
         let state = self.sources.replica.state();
         let source = Source::of_topic(child.queue_id());
         let offsets = child.offsets();
         let (leases, cursor) = self.look_at(source);
-        if leases.is_none() && (offsets.is_empty() || cursor >= Some(offsets.end)) {
+        // An eviction comes before its rewind, so a client that still has the name has not seen its successor's cursor.
+        let is_evicted = subscriber.is_some_and(|own| !state.lite_subscriptions.names_of(own).contains(child.name()));
+        self.cursors.extend(cursor.filter(|_| !is_evicted).map(|cursor| (source, cursor)));
+        if is_evicted || leases.is_none() && (offsets.is_empty() || cursor >= Some(offsets.end)) {
             return Ok(true);
         } else if leases.is_none()
             && state.pops.queue_count(self.group, self.topic) >= IN_FLIGHT_PER_QUEUE_MAX
