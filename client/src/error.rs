@@ -1,5 +1,6 @@
 //! The client's errors. Each tells whether the broker may have executed the request in spite of the error.
 
+use raftmq_message::matched_texts::NOT_EXECUTED;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::{CallError, Command, HeaderError};
 
@@ -78,7 +79,7 @@ impl ClientError {
             Self::Call(error) => error.may_have_been_executed(),
             Self::Refused { code: response::SYSTEM_ERROR, .. } => true,
             Self::Refused { code: response::SERVICE_NOT_AVAILABLE, remark, .. } => {
-                !NOT_EXECUTED_REMARKS.iter().any(|reason| remark.starts_with(reason))
+                !NOT_EXECUTED.iter().any(|reason| remark.starts_with(reason))
             }
             Self::Refused { .. } => false,
             Self::Malformed { .. } => true,
@@ -121,18 +122,6 @@ const RETRIED_CODES: [i32; 8] = [
     response::NO_BUYER_ID,
     response::NOT_IN_CURRENT_UNIT,
     response::GO_AWAY,
-];
-
-/// If the remark of a response with code 14 (SERVICE_NOT_AVAILABLE) has one of these prefixes, the broker has written nothing: a
-/// limit is reached, the broker is not the leader, or the disk is full.
-const NOT_EXECUTED_REMARKS: [&str; 7] = [
-    "[BUSY]",
-    "not the leader",
-    "there is no leader",
-    "this broker is stopping",
-    "this broker has just become the leader",
-    "this broker hands leadership over",
-    "service not available now. It may be caused by one of the following reasons: the broker's disk is full",
 ];
 
 /// Tells if a message may have been stored although its send has failed.

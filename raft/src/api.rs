@@ -356,6 +356,27 @@ pub enum LowLevelCause {
     OlderMembers(Vec<String>),
 }
 
+/// The reason for an election, as far as its winner knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum ElectionCause {
+    /// The member has heard no leader since its start.
+    Start,
+    /// The last leader has handed its leadership over.
+    Transfer,
+    /// The last leader has stopped answering.
+    Silence,
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Election {
+    pub cause: ElectionCause,
+    /// The node that has led before, if this member has followed it.
+    pub former: Option<u64>,
+    /// The time since the last word from that leader, or since it handed its leadership over.
+    pub duration: Option<std::time::Duration>,
+}
+
 /// The reason why a proposal was not committed, or why its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {

@@ -51,7 +51,7 @@ mod tables;
 mod types;
 
 pub use api::{
-    BatchCompletion, DiskSizes, DiskStatus, GroupConfig, GroupStatus, LowLevelCause, Member, MemberStatus,
+    BatchCompletion, DiskSizes, DiskStatus, Election, ElectionCause, GroupConfig, GroupStatus, LowLevelCause, Member, MemberStatus,
     MessageBatch, MissingFeatureLevel, NameLookup, NameLookupResult, ProposeError, Purpose, RaftCounters,
     RegisteredBroker, Role, RoleState, StartError, StopReason,
 };

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use clap::Args;
-use raftmq_api::{Problem, ProblemKind};
+use raftmq_message::matched_texts::{DELAY_TOO_LONG, NOT_LEADER};
+use raftmq_api::time::format_duration;
+use raftmq_api::{GetTopic, Problem, ProblemKind};
 use raftmq_client::{Client, ClientConfig, ClientError};
 use raftmq_world::World;
 use tokio::time::{Instant, sleep};
 
+use crate::cli::operations::spelling;
+use crate::cli::operations::remote::RemoteService;
 use crate::cli::outage;
 use crate::cli::target::TargetArgs;
 
-/// These words are in the error for a topic without a route.
-const NO_ROUTE: &str = "or none of its broker groups has a leader";
 /// A command waits this long for a route, because the leader of a new group first has to register its topics with the name
 /// servers.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,28 +32,28 @@ pub(crate) struct NameServerArgs {
 }
 
 impl NameServerArgs {
-    /// Adds the broker groups that have no leader to the error of a command that may have failed for that reason.
-    pub(crate) async fn explain_outage(&self, error: anyhow::Error, world: &World) -> anyhow::Error {
-        let kind = match error.downcast_ref::<Problem>() {
-            Some(Problem { kind: ProblemKind::NotFound, detail }) if detail.contains(NO_ROUTE) => {
-                ProblemKind::Unavailable
-            }
-            Some(Problem {
-                kind: kind @ (ProblemKind::Unavailable | ProblemKind::OutcomeUnknown), ..
-            }) => *kind,
-            _ => return error,
-        };
-        let Ok(target) = self.target.resolve(world) else { return error };
-        let Ok((name_servers, _)) = self.target.for_client(self.namesrv.as_deref(), world).await else {
-            return error;
-        };
-        match outage::describe(&target, &name_servers).await {
+    async fn service(&self, world: &World) -> Option<RemoteService> {
+        let (name_servers, _) = self.target.for_client(self.namesrv.as_deref(), world).await.ok()?;
+        outage::service_of(&self.target.resolve(world).ok()?, &name_servers).await
+    }
+
+    /// Returns the end of a sentence if a topic does not exist, and a similar one does.
+    pub(crate) async fn suggestion(&self, topic: &str, world: &World) -> Option<String> {
+        spelling::of_request(&self.service(world).await?, &GetTopic { topic: topic.to_owned() }.into()).await
+    }
+
+    /// Adds a likely cause to an error: broker groups without a leader, or a misspelled topic.
+    pub(crate) async fn explain_failure(&self, error: anyhow::Error, topic: &str, world: &World) -> anyhow::Error {
+        use ProblemKind::{NotFound, OutcomeUnknown, Unavailable};
+        let Some(&Problem { kind: kind @ (NotFound | Unavailable | OutcomeUnknown), .. }) = error.downcast_ref() else { return error };
+        let Some(service) = self.service(world).await else { return error };
+        match outage::describe(&service).await {
+            Some(outage) if kind == OutcomeUnknown => kind.with(format!("{outage}\n{error:#}")).into(),
             // A member's own error may name a leader that is long gone.
-            Some(outage) if kind == ProblemKind::Unavailable => kind.with(outage).into(),
-            Some(outage) => kind.with(format!("{outage}\n{error:#}")).into(),
-            None if kind == ProblemKind::Unavailable && error.to_string().contains("the leader") => kind
-                .with(format!("no leader of the broker group has answered: see `raftmq status`\n{error:#}"))
-                .into(),
+            Some(outage) => Unavailable.with(outage).into(),
+            None if kind == NotFound && let Some(suggestion) = Box::pin(self.suggestion(topic, world)).await => {
+                kind.with(format!("there is no topic {topic}{suggestion}")).into()
+            }
             None => error,
         }
     }
@@ -115,12 +117,15 @@ pub(crate) fn kind_of(error: &ClientError) -> ProblemKind {
     }
 }
 
+fn delay_limit_in(remark: &str) -> Option<u64> {
+    remark.split_once(DELAY_TOO_LONG)?.1.split_once("ms")?.0.parse().ok()
+}
+
 /// Adds advice for the user to an error of the client.
 pub(crate) fn explain(error: ClientError) -> Problem {
     kind_of(&error).with(match &error {
         ClientError::NoRoute { topic, .. } => format!(
-            "there is no topic {topic}, {NO_ROUTE}: see `raftmq cluster overview`. The first message to a \
-             topic creates the topic, unless autoCreateTopicEnable is off on the brokers"
+            "there is no topic {topic}, or none of its broker groups has a leader: see `raftmq topic list` and `raftmq status`"
         ),
         ClientError::NameServer { reason } => match NameServerFault::of(reason) {
             NameServerFault::NoPermission => {
@@ -135,6 +140,13 @@ pub(crate) fn explain(error: ClientError) -> Problem {
                  RAFTMQ_CLIENT_CA_FILE"
             ),
         },
+        // The node that this member takes for the leader may be long gone.
+        ClientError::Refused { code: 14, remark, .. } if remark.starts_with(NOT_LEADER) => {
+            "no leader of the broker group has answered: see `raftmq status`".to_owned()
+        }
+        ClientError::Refused { code: 13, remark, .. } if let Some(max_ms) = delay_limit_in(remark) => {
+            format!("the delay is too long: the broker allows at most {}", format_duration(max_ms))
+        }
         _ => crate::causes::with_causes(&error.into()),
     })
 }

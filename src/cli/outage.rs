@@ -11,18 +11,21 @@ use crate::cli::target::Target;
 /// The error of a command waits this long for its explanation.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Names the broker groups that have no leader, with their nodes that are down. Returns `None` if all have a leader, or if
-/// the target does not answer or is not the cluster of these name servers.
-pub(super) async fn describe(target: &Target, name_servers: &str) -> Option<String> {
+/// Returns `None` if the target does not answer, or is not the cluster of these name servers.
+pub(super) async fn service_of(target: &Target, name_servers: &str) -> Option<RemoteService> {
     let asked = async {
         let node = target.node(None).await.ok()?;
         let own = node.fetch_cluster(&node.addr).await.ok()?.name_servers;
         name_servers.split([';', ',']).find(|used| own.iter().any(|address| address == used.trim()))?;
-        let service = RemoteService::new(target.world.network.clone(), vec![node.addr]);
-        let answer = service.execute(ListBrokers {}.into()).await.ok()?;
-        split_answer::<Page<Broker>>(&answer).ok()
+        Some(RemoteService::new(target.world.network.clone(), vec![node.addr]))
     };
-    let (brokers, _) = timeout(PATIENCE, Box::pin(asked)).await.ok()??;
+    timeout(PATIENCE, Box::pin(asked)).await.ok()?
+}
+
+/// Names the broker groups that have no leader, with their nodes that are down. Returns `None` if none is known.
+pub(super) async fn describe(service: &RemoteService) -> Option<String> {
+    let answer = timeout(PATIENCE, service.execute(ListBrokers {}.into())).await.ok()?.ok()?;
+    let (brokers, _) = split_answer::<Page<Broker>>(&answer).ok()?;
     let outages: Vec<_> =
         brokers.items.iter().filter(|broker| broker.leader.is_none()).map(outage_of).collect();
     (!outages.is_empty()).then(|| outages.join("; "))

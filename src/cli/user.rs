@@ -5,13 +5,14 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
+use raftmq_message::matched_texts::EARLIER_RELEASE;
 use raftmq_access::{check_secret, check_user_name, read_acl_file};
 use raftmq_api::*;
 use raftmq_world::{Credentials, World};
 use serde_json::json;
 
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
-use crate::cli::operations::remote_error::{EARLIER_RELEASE, RemoteError};
+use crate::cli::operations::remote_error::RemoteError;
 use crate::cli::operations::terminal::{is_watched, note};
 use crate::cli::target::TargetArgs;
 use crate::output::print_line;

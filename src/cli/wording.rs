@@ -19,7 +19,8 @@ const SYNONYMS: [&[&str]; 9] = [
 /// This flag shows the settings that the help of [`SHORT_HELPS`] leaves out.
 pub(super) const HELP_ALL: &str = "--help-all";
 /// These commands accept every setting of a broker, and their help shows only these flags.
-const SHORT_HELPS: [(&str, &[&str]); 2] = [
+const SHORT_HELPS: [(&str, &[&str]); 4] = [
+("config check", &["json", "config"]),("config show", &["json", "config"]),
     ("dev", &["port_offset", "secure", "config", "dir", "listen", "advertise", "admin", "namesrv_listen"]),
     ("doctor", &["report", "log_file", "json", "config"]),
 ];
@@ -36,6 +37,7 @@ pub(super) fn with_synonyms(command: Command) -> Command {
     for subcommand in command.get_subcommands() {
         taken.extend(subcommand.get_all_aliases().chain([subcommand.get_name()]).map(str::to_owned));
     }
+    let command = command.mut_args(|flag| if flag.get_long() == Some("preview") { flag.alias("dry-run") } else { flag });
     command.mut_subcommands(|subcommand| {
         let words = SYNONYMS
             .iter()
@@ -60,9 +62,14 @@ pub(super) fn with_short_helps(root: Command, shows_all: bool) -> Command {
             help_all.help("Print help, including all settings of a node that this command also accepts");
         // Hidden flags would otherwise give `--help` the long layout, with three lines for each flag.
         let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).help("Print help");
-        root.mut_subcommand(name, |command| {
-            command.mut_args(shorten).disable_help_flag(true).arg(help).arg(help_all)
-        })
+        let change = |command: Command| command.mut_args(shorten).disable_help_flag(true).arg(help).arg(help_all);
+        match name.split_once(' ') {
+            Some((noun, verb)) => root.mut_subcommand(noun, |noun| noun.mut_subcommand(verb, |verb| {
+                let about = verb.get_long_about().or(verb.get_about()).cloned().unwrap_or_default();
+                change(verb.help_template("{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}").before_help(about))
+            })),
+            None => root.mut_subcommand(name, change),
+        }
     })
 }
 
@@ -72,11 +79,8 @@ pub(super) fn with_cluster_sections(cluster: Command) -> Command {
         let verbs = cluster
             .get_subcommands()
             .filter(|verb| !verb.is_hide_set() && TRIAL_VERBS.contains(&verb.get_name()) == is_trial);
-        verbs
-            .map(|verb| {
-                format!("  {:<16}{}\n", verb.get_name(), verb.get_about().cloned().unwrap_or_default())
-            })
-            .collect()
+        let list = Command::new("cluster").subcommands(verbs.cloned()).disable_help_subcommand(true);
+        list.help_template("{subcommands}").render_help().to_string()
     };
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\nCommands for any cluster, also in production:\n{}\n\
@@ -120,6 +124,7 @@ mod tests {
             ("topic rm Orders", "topic delete Orders"),
             ("user rm shop", "user remove shop"),
             ("context ls", "context list"),
+("group reset g t --to 1h --dry-run", "group reset g t --to 1h --preview"),
         ] {
             assert_eq!(parse(typed).unwrap(), parse(meant).unwrap());
         }
@@ -136,6 +141,7 @@ mod tests {
             help.lines().count() <= 30 && help.contains("--listen") && !help.contains("--election-ms"),
             "{help}"
         );
+        assert!(parse("config check --help").unwrap_err().lines().count() <= 30);
         assert!(parse("dev --help-all").unwrap_err().contains("--election-ms"));
         assert!(parse("dev --election-ms 100-200").is_ok());
         let help = parse("cluster --help").unwrap_err();

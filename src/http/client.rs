@@ -99,9 +99,20 @@ pub(crate) async fn exchange(
     });
     answer.map_err(|error| {
         let kind = if is_query { ProblemKind::Unavailable } else { ProblemKind::OutcomeUnknown };
-        let detail = format!("no answer from {addr}: {}; check the port{advice}", with_causes(&error));
+        let detail = match other_service_at(addr) {
+            Some(service) => format!("no answer from {addr}, which is the usual port of {service}: give the node's HTTP port, usually 8081"),
+            None => format!("no answer from {addr}: {}; check the port{advice}", with_causes(&error)),
+        };
         ExchangeError::Other(kind.with(detail))
     })
+}
+
+fn other_service_at(addr: &str) -> Option<&'static str> {
+    match addr.rsplit_once(':')?.1.parse().ok()? {
+        9876..=9878_u16 => Some("a name server"),
+        10911 => Some("a broker's clients"),
+        _ => None,
+    }
 }
 
 pub(crate) async fn ask(stream: Stream, request: Request<Full<Bytes>>) -> anyhow::Result<(u16, Bytes)> {

@@ -128,7 +128,9 @@ impl Node {
         tasks.spawn(in_current_scope(neighbours::compare_logs(members.clone(), clock)));
         let placement = tasks.spawn(in_current_scope(placement.run(members.clone())));
         let admin = bound.serve(&members, &resources, operations, released::routes);
-        if let Some(exposure) = args.exposure() {
+        // In a container, `raftmq dev` can only be reached through the ports that its user has mapped.
+        let is_contained = args.dev.as_ref().is_some_and(|dev| dev.serves_neighbours);
+        if let Some(exposure) = args.exposure().filter(|_| !is_contained) {
             tracing::warn!(event = "unsecured", "{exposure}");
         }
         tracing::info!(

@@ -15,7 +15,7 @@ use crate::error::{Error, NotServing};
 use crate::leader::term::LatestTerm;
 use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
 use crate::observe::tasks::TaskMonitor;
-use crate::state::{CONFIRMATION_FEATURE_LEVEL, State, SubscriptionGroup};
+use crate::state::{CONFIRMATION_FEATURE_LEVEL, Incident, State, SubscriptionGroup, push_event};
 
 /// Role in which a member serves a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +35,8 @@ pub struct Replica {
     stopping: AtomicBool,
     latest_term: LatestTerm,
     tasks: TaskMonitor,
+    /// The events that are not in the log yet.
+    pub(crate) new_events: watch::Sender<Vec<(i64, Incident)>>,
     archive: Archive,
     threads: Arc<dyn Threads>,
 }
@@ -55,7 +57,7 @@ impl Replica {
             node_id: group.config().node_id,
             group,
             state,
-            stopping: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),new_events: watch::Sender::default(),
             latest_term: LatestTerm::default(),
         }
     }
@@ -68,6 +70,12 @@ impl Replica {
     /// Returns the replicated state, as far as this member has applied it.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Adds an event to the broker group's list, as soon as this member can write it.
+    pub fn record_event(&self, event: Incident) {
+        let now_ms = self.group.clock().now_ms();
+        self.new_events.send_modify(|events| push_event(events, now_ms, event));
     }
 
     pub(crate) fn latest_term(&self) -> &LatestTerm {

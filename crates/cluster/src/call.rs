@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use raftmq_message::matched_texts::{EARLIER_RELEASE, OUTCOME_FIELD, is_outcome_unknown};
 use raftmq_api::language::Language;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
@@ -247,9 +248,11 @@ pub struct Answer {
 
 impl Answer {
     pub fn from_command(address: &str, answer: Command) -> Result<Self, Problem> {
+        let remark = answer.remark.unwrap_or_default();
         match answer.code {
             response::SUCCESS => Self::read(address, &answer.body),
-            code => Err(Self::refusal(address, code, &answer.remark.unwrap_or_default())),
+            _ if is_outcome_unknown(answer.ext.get(OUTCOME_FIELD.0).as_deref(), &remark) => Err(ProblemKind::OutcomeUnknown.with(remark)),
+code => Err(Self::refusal(address, code, &remark)),
         }
     }
 
@@ -259,18 +262,16 @@ impl Answer {
         })
     }
 
-    /// RocketMQ has no response code for an unknown outcome, so only the remark carries it.
     pub fn refusal(address: &str, code: i32, remark: &str) -> Problem {
         match code {
             response::REQUEST_CODE_NOT_SUPPORTED | response::INVALID_PARAMETER => {
                 ProblemKind::Refused.with(format!(
                     "the broker at {address} does not support this request, because that broker runs \
-                     RocketMQ or an earlier release of RaftMQ: upgrade the broker, or use mqadmin"
+                     RocketMQ or {EARLIER_RELEASE} of RaftMQ: upgrade the broker, or use mqadmin"
                 ))
             }
             response::NO_PERMISSION => ProblemKind::Refused
                 .with(format!("{address} does not trust this node: give both nodes the same acl_key_file")),
-            _ if remark.contains("outcome is unknown") => ProblemKind::OutcomeUnknown.with(remark),
             _ => ProblemKind::Unavailable.with(remark),
         }
     }

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use raftmq_message::matched_texts::PARTLY_MADE;
 use raftmq_api::tr;
 use raftmq_api::{Problem, ProblemKind, split_answer};
 use serde::de::DeserializeOwned;
@@ -129,14 +130,14 @@ fn failure_of(failures: &[(&str, Problem)], done: &[&str]) -> Problem {
     let is_alike = |(_, one): &(&str, Problem), (_, other): &(&str, Problem)| {
         one.kind == ProblemKind::Refused && one == other
     };
-    let mut details: Vec<_> = failures.chunk_by(is_alike).map(of_equal_problems).collect();
-    details.extend((!done.is_empty()).then(|| format!("the change is made on {}", done.join(", "))));
+    let details: Vec<_> = failures.chunk_by(is_alike).map(of_equal_problems).collect();
+    let made = if done.is_empty() { String::new() } else { format!("{PARTLY_MADE}{}", done.join(", ")) };
     let is_unknown = |(_, problem): &(&str, Problem)| problem.kind == ProblemKind::OutcomeUnknown;
     // `Unavailable` promises that nothing was changed.
     let is_partial = !done.is_empty() && first.kind == ProblemKind::Unavailable;
     let kind =
         if is_partial || failures.iter().any(is_unknown) { ProblemKind::OutcomeUnknown } else { first.kind };
-    kind.with(details.join("; "))
+    kind.with(details.join("; ") + &made)
 }
 
 #[cfg(test)]

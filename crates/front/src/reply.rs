@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
+use raftmq_message::matched_texts::{OUTCOME_FIELD, is_outcome_unknown};
 use raftmq_broker::metadata::{AttributeError, MetadataError};
 use raftmq_broker::{ChildError, Error, LimitReached, NotServing};
 use raftmq_remoting::codes::{request, response};
@@ -123,23 +124,23 @@ impl Refusal {
 
     /// Returns the refusal of a request that a lost leader may have executed.
     pub(crate) fn leader_gone() -> Self {
-        Self::unavailable("the outcome is unknown: the leader is gone").because(RefusalReason::OutcomeUnknown)
+        Self::outcome_unknown("the leader is gone")
+    }
+
+    pub(crate) fn outcome_unknown(cause: &str) -> Self {
+        Error::OutcomeUnknown(cause.to_owned()).into()
     }
 
     /// Returns another server's answer if it is a success, and its refusal otherwise.
     pub fn check(answer: Command) -> Result<Command, Self> {
         match answer.code {
             response::SUCCESS => Ok(answer),
-            code => Err(Self::from_wire(code, answer.remark.unwrap_or_default())),
+            code => {
+                let refusal = Self::new(code, answer.remark.unwrap_or_default());
+                let is_unknown = is_outcome_unknown(answer.ext.get(OUTCOME_FIELD.0).as_deref(), &refusal.remark);
+                Err(if is_unknown { refusal.because(RefusalReason::OutcomeUnknown) } else { refusal })
+            }
         }
-    }
-
-    /// Restores the reason of another server's refusal. RocketMQ has no response code for an unknown outcome, so
-    /// only the remark carries it.
-    fn from_wire(code: i32, remark: String) -> Self {
-        let is_outcome_unknown = remark.contains("outcome is unknown");
-        let refusal = Self::new(code, remark);
-        if is_outcome_unknown { refusal.because(RefusalReason::OutcomeUnknown) } else { refusal }
     }
 
     /// Returns a "busy" refusal for a limit that is temporarily reached. Clients treat it as retryable.
@@ -178,8 +179,9 @@ impl Refusal {
 
     /// Appends the refusal to `out` as the response to the request with this opaque.
     pub(crate) fn write(&self, out: &mut BytesMut, serialization: Serialization, opaque: i32) {
+        let outcome = (self.reason == RefusalReason::OutcomeUnknown).then_some(OUTCOME_FIELD);
         if let Err(error) =
-            write_response(out, serialization, opaque, self.code, Some(&self.remark), &[], &[])
+            write_response(out, serialization, opaque, self.code, Some(&self.remark), outcome.as_slice(), &[])
         {
             tracing::warn!(
                 %error, code = self.code,
@@ -364,11 +366,32 @@ mod tests {
     #[test]
     fn unknown_outcome_keeps_its_reason_between_nodes() {
         let timeout = Error::OutcomeUnknown("not committed in 3s".to_owned());
-        for sent in [Refusal::leader_gone(), timeout.into(), Refusal::unavailable("this node is stopping")] {
+        let reworded = Refusal::unavailable("perhaps").because(RefusalReason::OutcomeUnknown);
+for sent in [reworded, Refusal::leader_gone(), timeout.into(), Refusal::unavailable("this node is stopping")] {
             let mut out = BytesMut::new();
             sent.write(&mut out, Command::request(21, Ext::new()).serialization, 7);
             assert_eq!(Refusal::check(read(out)).unwrap_err(), sent);
         }
+    }
+
+    #[test]
+    fn remarks_have_the_texts_that_released_programs_match() {
+        use raftmq_message::matched_texts::*;
+        let refusals = [
+            Refusal::busy(""),
+            NotServing::NotLeader { id: 1, address: None }.into(),
+            NotServing::NoLeader.into(),
+            NotServing::Stopping.into(),
+            NotServing::NotReady.into(),
+            NotServing::TransferringLeadership.into(),
+            Error::from(LimitReached::Disk(String::new())).into(),
+        ];
+        for (refusal, start) in refusals.iter().zip(NOT_EXECUTED) {
+            assert!(refusal.remark.starts_with(start), "{refusal:?}");
+        }
+        assert!(is_outcome_unknown(None, &Refusal::leader_gone().remark));
+        assert!(Error::NoSendQueue { queue_id: 1, topic: String::new(), queues: 1 }.to_string().contains(NO_SUCH_QUEUE));
+        assert!(Error::InvalidDeliveryTime(1).to_string().contains(DELAY_TOO_LONG));
     }
 
     #[test]

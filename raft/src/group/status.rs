@@ -6,7 +6,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
 use super::handle::Group;
-use crate::api::{GroupStatus, RaftCounters, RoleState};
+use crate::api::{Election, GroupStatus, RaftCounters, RoleState};
 use crate::leadership::disk_space::DiskReport;
 use crate::role::HEARTBEAT_TIMEOUT;
 use crate::state::member_identity::node_of;
@@ -86,6 +86,12 @@ impl Group {
     /// group.
     pub fn member_info(&self, member: u64) -> Option<MemberInfo> {
         self.inner.members.get(member)
+    }
+
+    /// Explains the election that this member has just won. Only the first call in a term knows the cause.
+    pub fn take_election(&self) -> Election {
+        let peers = &self.inner.peer_registry;
+        peers.last_leader.succeed(peers.leader_silence())
     }
 
     /// Returns true if clients reach another member at the same address as this one, for example through a load

@@ -14,6 +14,7 @@ use raftmq_store::{EntryId, FlushMode, Store};
 use raftmq_world::Clock;
 use tokio::sync::watch;
 
+use crate::network::last_leader::LastLeader;
 use crate::api::RoleState;
 use crate::group_id::GroupId;
 use crate::network::name_claim::NameClaim;
@@ -201,6 +202,7 @@ pub(crate) struct PeerRegistry {
     /// request.
     join_requests: Mutex<BTreeMap<u64, (Hello, Duration)>>,
     leader_contact: Mutex<Option<LeaderContact>>,
+    pub(crate) last_leader: LastLeader,
     /// The detected copies of directories, by the Raft id that a copy shares with its original.
     copies: Mutex<BTreeMap<NodeId, DirectoryCopy>>,
     /// This member's role, while it claims the broker name.
@@ -240,7 +242,7 @@ impl PeerRegistry {
             known_peers: RwLock::default(),
             progress: OnceLock::new(),
             join_requests: Mutex::default(),
-            leader_contact: Mutex::default(),
+            leader_contact: Mutex::default(),last_leader: LastLeader::default(),
             copies: Mutex::default(),
             active_role: Mutex::default(),
             last_send: LastSend::default(),

@@ -10,6 +10,7 @@
 //! | `layout` | shows the plan and the progress of a change of the layout |
 //! | `target_layout` | runs the changes that lead to a number of nodes and a list of broker groups |
 //! | `details` | prints the results that are no lists |
+//! | `spelling` | suggests the name that a person has probably meant |
 //! | `terminal` | tables, colour, progress and questions |
 //! | `examples` | the examples in the help, each with its `mqadmin` command |
 
@@ -21,5 +22,6 @@ pub(crate) mod nouns;
 pub(crate) mod operator;
 pub(crate) mod remote;
 pub(crate) mod remote_error;
+pub(crate) mod spelling;
 mod target_layout;
 pub(crate) mod terminal;

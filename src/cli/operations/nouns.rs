@@ -135,6 +135,13 @@ pub(crate) enum GroupVerb {
     Acknowledge(LeaseArgs),
     Create(CreateGroup),
     Change(ChangeGroup),
+    /// Stop delivering messages to a consumer group; short for `group change --paused true`
+    Pause { group: String },
+    /// Deliver messages to a paused consumer group again
+    Resume { group: String },
+    /// The same as `offset reset`
+    #[command(hide = true)]
+    Reset(ResetArgs),
     DiscardDeferred(DiscardDeferred),
     ForgetStopped(ForgetStopped),
     Delete(DeleteGroup),
@@ -159,6 +166,21 @@ impl QueueArg {
         }
         let number = parts.map_or(&*text, |(_, number)| number).parse();
         number.map(Some).map_err(|_| invalid("is not of the form BROKER/QUEUE, as in broker-a/0"))
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct ResetArgs {
+    #[command(flatten)]
+    reset: ResetOffsets,
+    #[command(flatten)]
+    queue: QueueArg,
+}
+
+impl ResetArgs {
+    fn request(mut self) -> Result<Request, Problem> {
+        self.reset.queue = self.queue.select(&mut self.reset.broker)?;
+        Ok(self.reset.into())
     }
 }
 
@@ -257,12 +279,7 @@ pub(crate) enum OffsetVerb {
         group: String,
     },
     /// Move the offsets of a consumer group in a topic. The consumers may keep running
-    Reset {
-        #[command(flatten)]
-        reset: ResetOffsets,
-        #[command(flatten)]
-        queue: QueueArg,
-    },
+    Reset(ResetArgs),
     Copy(CopyOffsets),
     Delete(DeleteOffsets),
 }
@@ -325,6 +342,8 @@ pub(crate) enum ClusterVerb {
     /// List the broker groups with their leaders
     #[command(alias = "list")]
     Brokers(Flags<ListBrokers>),
+    /// List recent elections, restarts, layout changes, resets and early deletions
+    Events(Flags<ListEvents>),
     /// Move all leaders from a node to other nodes, for example before maintenance
     StepDown(Flags<StepDown>),
     /// Show which nodes have a replica of which broker group (the layout), and the progress of a layout change
@@ -392,6 +411,7 @@ impl ClusterVerb {
     pub(crate) fn target(&self) -> &TargetArgs {
         let (Self::Overview(OverviewArgs { flags: Flags { common, .. }, .. })
         | Self::Brokers(Flags { common, .. })
+        | Self::Events(Flags { common, .. })
         | Self::StepDown(Flags { common, .. })
         | Self::Layout { flags: Flags { common, .. }, .. }
         | Self::AddBroker(LayoutFlags { flags: Flags { common, .. }, .. })
@@ -408,6 +428,7 @@ impl ClusterVerb {
         match self {
             Self::Overview(args) => args.run(addresses, world).await,
             Self::Brokers(flags) => flags.run(addresses, world).await,
+Self::Events(flags) => flags.run(addresses, world).await,
             Self::StepDown(flags) => flags.run(addresses, world).await,
             Self::Layout { wait, flags } => {
                 Box::pin(layout::show(&flags.operator(addresses, world)?, &flags.common, *wait)).await
@@ -474,6 +495,9 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 GroupVerb::Acknowledge(lease) => lease.request(LeaseEnd::Acknowledge)?,
                 GroupVerb::Create(new) => new.into(),
                 GroupVerb::Change(change) => change.into(),
+GroupVerb::Pause { group } => ChangeGroup { group, paused: Some(true), ..Default::default() }.into(),
+GroupVerb::Resume { group } => ChangeGroup { group, paused: Some(false), ..Default::default() }.into(),
+GroupVerb::Reset(reset) => reset.request()?,
                 GroupVerb::DiscardDeferred(old) => old.into(),
                 GroupVerb::ForgetStopped(old) => old.into(),
                 GroupVerb::Delete(old) => old.into(),
@@ -481,10 +505,7 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
         ),
         Noun::Offset(With { verb, common }) => match verb {
             OffsetVerb::Show { group } => return show_offsets(group, Operator::new(&common, &world)?).await,
-            OffsetVerb::Reset { mut reset, queue } => {
-                reset.queue = queue.select(&mut reset.broker)?;
-                (common, reset.into())
-            }
+OffsetVerb::Reset(reset) => (common, reset.request()?),
             OffsetVerb::Copy(copy) => (common, copy.into()),
             OffsetVerb::Delete(old) => (common, old.into()),
         },

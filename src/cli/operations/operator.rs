@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, Write};
 
 use clap::Args;
+use raftmq_message::matched_texts::EARLIER_RELEASE;
 use raftmq_api::table::Table;
 use raftmq_api::text::{counted, many_lines, one_line, safe_json, shortened};
 use raftmq_api::*;
@@ -12,11 +13,11 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::remote::RemoteService;
-use super::remote_error::{EARLIER_RELEASE, RemoteError};
+use super::remote_error::RemoteError;
 use super::terminal::{
     confirm, is_watched, list_status, local_to_utc_ms, note, note_times, print_table, with_progress,
 };
-use super::{details, earlier_nodes};
+use super::{details, earlier_nodes, spelling};
 use crate::cli::target::{Target, TargetArgs};
 use crate::http::group_client::{AdminClient, ELECTION_TIMEOUT, POLL_INTERVAL};
 use crate::output::print_line;
@@ -211,6 +212,16 @@ impl Operator {
 
     pub(crate) async fn run(&self, request: impl Into<Request>) -> anyhow::Result<()> {
         let request = request.into().with_absolute_times(self.now_ms, local_to_utc_ms);
+        let mut result = Box::pin(self.confirm_and_run(request.clone())).await;
+        if let Err(error) = &mut result
+            && let Some(Problem { kind: ProblemKind::NotFound, detail }) = error.downcast_mut()
+        {
+            detail.extend(Box::pin(spelling::of_request(&self.service, &request)).await);
+        }
+        result
+    }
+
+    async fn confirm_and_run(&self, request: Request) -> anyhow::Result<()> {
         if self.args.csv && request.effect().is_some() {
             return Err(no_list());
         }

@@ -2,16 +2,13 @@
 //!
 //! Released nodes tell some causes only in the text of their problems. This file alone reads that text.
 
+use raftmq_message::matched_texts::{EARLIER_RELEASE, NO_OPERATION, NO_PARAMETER, PARTLY_MADE};
 use raftmq_api::{Problem, ProblemKind};
 
 use crate::http::client::{ExchangeError, problem_of};
 
-/// A node has these words in the failure of each broker that has not understood an operation.
-pub(crate) const EARLIER_RELEASE: &str = "an earlier release";
-/// These words separate the failures of an action from the brokers that have made it.
-const PARTLY_MADE: &str = "; the change is made on ";
 /// A node begins its error like this if it lacks an operation or a parameter.
-const NOT_UNDERSTOOD: [&str; 3] = ["there is no operation", "there is no parameter", "unknown field"];
+const NOT_UNDERSTOOD: [&str; 3] = [NO_OPERATION, NO_PARAMETER, "unknown field"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RemoteError {

@@ -12,6 +12,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
+use raftmq_message::matched_texts::NO_SUCH_QUEUE;
 use raftmq_api::text::{counted, one_line, quoted, safe_json};
 use raftmq_api::time::parse_duration;
 use raftmq_api::{Problem, ProblemKind};
@@ -235,8 +236,7 @@ impl SendArgs {
 
     /// Turns a failed send into an error that tells the user whether the message might have been stored anyway.
     fn explain(&self, error: SendError) -> anyhow::Error {
-        // Brokers refuse an unknown queue with the code that they also use for unknown outcomes.
-        if error.source.to_string().contains("request queueId[") {
+        if error.source.to_string().contains(NO_SUCH_QUEUE) {
             return ProblemKind::NotFound.with(format!("the message is not stored: {}", error.source)).into();
         }
         let outcome = match error.outcome {
@@ -271,15 +271,19 @@ impl SendArgs {
 /// Sends the messages, and prints the id, queue and offset of each.
 pub(crate) async fn run(args: &SendArgs, world: World) -> anyhow::Result<()> {
     let Err(error) = Box::pin(send_all(args, world.clone())).await else { return Ok(()) };
-    Err(Box::pin(args.name_servers.explain_outage(error, &world)).await)
+    Err(Box::pin(args.name_servers.explain_failure(error, &args.topic, &world)).await)
 }
 
 async fn send_all(args: &SendArgs, world: World) -> anyhow::Result<()> {
     let body = args.body.as_ref().map(SendArgs::read_body).transpose()?;
     let message =
         body.map(|body| args.message(Line { body, ..Line::default() })).transpose().map_err(invalid)?;
-    let producer = Producer::new(args.name_servers.connect(world, &args.topic).await?, args.group.as_str())?;
+    let producer = Producer::new(args.name_servers.connect(world.clone(), &args.topic).await?, args.group.as_str())?;
     let producer = producer.with_timeouts(TRY_TIMEOUT, SEND_TIMEOUT).with_whole_tries();
+    if let Err(ClientError::NoRoute { .. }) = producer.client().routes().get(&args.topic).await {
+        let suggestion = Box::pin(args.name_servers.suggestion(&args.topic, &world)).await.unwrap_or_default();
+        note(&format!("raftmq: the topic {} does not exist yet, so the first message creates it{suggestion}", quoted(&args.topic)));
+    }
     if let Some(message) = message {
         let sent =
             with_progress(Box::pin(args.send(&producer, message)), || "Waiting for a broker".to_owned())

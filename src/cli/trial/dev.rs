@@ -173,10 +173,6 @@ impl Welcome {
         let security = security.unwrap_or_default();
         let (client_settings, login) =
             (self.client_settings, self.login.map(|command| command + "\n  ").unwrap_or_default());
-        let mapping = match args.dev.as_ref().is_some_and(|addresses| addresses.serves_neighbours) {
-            true => "mapped port  if the client port differs outside, PUT HOST:PORT to /dev/advertise\n",
-            false => "",
-        };
         // The node serves even if nobody reads its output.
         let _ = print_line(format_args!(
             "RaftMQ runs with one node, so its messages have no second copy. Ctrl-C stops it.\n\n\
@@ -184,7 +180,7 @@ impl Welcome {
          name server  {name_servers}\n\
          gRPC         {admin}\n\
          web UI       {scheme}://{admin}/ui\n\
-         admin        {scheme}://{admin}/cluster\n{mapping}{security}{client_settings}\n\
+         admin        {scheme}://{admin}/cluster\n{security}{client_settings}\n\
          In another terminal:\n\n  \
          {login}raftmq send{flag} Orders \"two coffees\"\n  \
          raftmq receive{flag} Orders",

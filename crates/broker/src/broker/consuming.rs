@@ -11,7 +11,7 @@ use crate::consume::filter::{Filter, FilterError};
 use crate::consume::interventions::{Intervention, Skip};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
-use crate::consume::owed::{Fate, fate_of};
+use crate::consume::owed::{Fate, Passage, fate_of, passage_of};
 use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::stale_offsets::GroupPlace;
@@ -198,6 +198,11 @@ impl<C: Connection> Broker<C> {
     /// Returns what has become of a message in a consumer group, or `None` if that is unknown. May block on the disk.
     pub fn fate_of(&self, group: &str, message: &RecordView<'_>) -> Option<Fate> {
         fate_of(&self.replica, &self.views.index, group, message)
+    }
+
+    /// Tells how a consumer group got past a message whose fate is [`Fate::Passed`]. May block on the disk.
+    pub fn passage_of(&self, group: &str, message: &RecordView<'_>) -> Passage {
+        passage_of(&self.replica, &self.views.index, group, message).unwrap_or(Passage::Unknown)
     }
 
     /// Counts the messages of a topic that a consumer group has sent back and not got again. May block on the disk.

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use raftmq_raft::Role;
 
+use crate::consume::filter_history::FilterRecorder;
+use crate::observe::event_writer::EventWriter;
 use super::Broker;
 use crate::clients::Connection;
 use crate::consume::lite::LiteCleaner;
@@ -48,6 +50,7 @@ impl<C: Connection> Broker<C> {
             broker_task(broker(), |broker| Box::pin(broker.write_start_marks())),
             broker_task(broker(), |broker| Box::pin(broker.look_after_deployments())),
             broker_task(broker(), |broker| Box::pin(run_while_leading(&broker.replica, &broker.table_usage))),
+            broker_task(broker(), |broker| Box::pin(broker.record_history())),
             broker_task(broker(), |broker| Box::pin(broker.watch_tasks())),
         ]
     }
@@ -89,6 +92,13 @@ impl<C: Connection> Broker<C> {
             memory_bytes: self.memory_bytes,
         });
         run_while_leading(&self.replica, &steward).await;
+    }
+
+    async fn record_history(&self) {
+        let replica = &self.replica;
+        let filters = FilterRecorder { replica, clients: &self.clients, offsets: &self.offsets };
+        let events = EventWriter(replica);
+        tokio::join!(biased; run_while_leading(replica, &filters), run_while_leading(replica, &events));
     }
 
     async fn write_start_marks(&self) {

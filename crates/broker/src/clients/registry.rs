@@ -1,5 +1,7 @@
 //! Registers the clients that send heartbeats, subject to [`Limits`], and removes those that unregister, disconnect or time out.
 
+use std::collections::BTreeSet;
+
 use parking_lot::Mutex;
 
 use super::data::{Client, Connection, ConsumerData, Membership};
@@ -58,6 +60,13 @@ impl<C: Connection> ClientRegistry<C> {
             memberships: tables.memberships.total,
             subscription_bytes: tables.subscription_bytes.total,
         }
+    }
+
+    /// Waits until the subscriptions of running consumer groups have changed, and returns their names.
+    pub(crate) async fn next_resubscribed(&self) -> BTreeSet<String> {
+        let resubscription = self.tables.lock().resubscription.clone();
+        resubscription.notified().await;
+        std::mem::take(&mut self.tables.lock().resubscribed)
     }
 
     /// Adds or renews a member of a producer group.
@@ -120,6 +129,10 @@ impl<C: Connection> ClientRegistry<C> {
         before.iter().for_each(|before| group.leave_party(before, &mut tables.subscription_bytes));
         let replaced =
             (is_filter_changed || !is_renewal).then(|| group.update_running(&data.group)).flatten();
+        if replaced.is_some() {
+            tables.resubscribed.insert(data.group.clone());
+            tables.resubscription.notify_one();
+        }
         let are_topics_changed = replaced.is_some_and(|replaced| topics_of(&replaced) != group.topics());
         let mut must_notify_members = (is_membership_changed || are_topics_changed) && group.shares_queues();
         for orphan in group.members.orphans_of(client) {

@@ -1,7 +1,11 @@
 //! The maps of the client registry: the clients of each group, and the groups of each connection. The methods here keep the two
 //! directions consistent.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use raftmq_world::hash::{HashMap, HashSet};
+use tokio::sync::Notify;
 
 use super::address_counts::AddressCounts;
 use super::data::{Client, Connection, Membership};
@@ -23,6 +27,9 @@ pub(super) struct ClientTables<C: Connection> {
     pub(super) memberships: AddressCounts,
     /// The memory used by the subscriptions of all consumer groups, in bytes.
     pub(super) subscription_bytes: AddressCounts,
+    /// The running consumer groups whose subscriptions have changed since a leader last asked.
+    pub(super) resubscribed: BTreeSet<String>,
+    pub(super) resubscription: Arc<Notify>,
 }
 
 impl<C: Connection> Default for ClientTables<C> {
@@ -34,7 +41,7 @@ impl<C: Connection> Default for ClientTables<C> {
             by_connection: HashMap::default(),
             listing: ClientListing::default(),
             memberships: AddressCounts::default(),
-            subscription_bytes: AddressCounts::default(),
+            subscription_bytes: AddressCounts::default(),resubscribed: BTreeSet::new(), resubscription: Arc::default(),
         }
     }
 }
@@ -105,10 +112,10 @@ impl<C: Connection> ClientTables<C> {
         let present = group.members.count();
         let Some(removed) = group.members.remove(connection) else { return false };
         group.leave_party(&removed, &mut self.subscription_bytes);
-        group.update_running(name);
+        if group.update_running(name).is_some() {self.resubscribed.insert(name.clone());self.resubscription.notify_one();}
         let must_notify = group.members.count() < present && group.shares_queues();
         if group.members.is_empty() {
-            self.consumers.remove(name);
+            self.consumers.remove(name);self.resubscribed.remove(name);
             shrink_if_sparse(&mut self.consumers);
         }
         self.forget_membership(&removed.client, membership);

@@ -7,6 +7,7 @@
 //! | [`lite`] | subscriptions, offsets and expiry of lite topics |
 //! | [`filter`], [`filter_cache`] | subscription filters by tag or SQL92 expression, and a cache of them |
 //! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
+//! | `skips`, `filter_history` | record skipped ranges and changes of filters, for timelines |
 //! | [`interventions`] | whether an operator can skip a message, or deliver one again |
 //! | [`deploy`] | the rules for subscriptions that differ, lanes, rate limits and drained consumers |
 //! | `steward` | the leader's task that delivers what deployments and ended lanes leave |
@@ -32,6 +33,8 @@ pub mod pull;
 pub mod pullers;
 pub(crate) mod readers;
 pub mod resets;
+pub(crate) mod filter_history;
+mod skips;
 pub mod retry_queues;
 pub(crate) mod start_marks;
 pub(crate) mod steward;

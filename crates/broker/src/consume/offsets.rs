@@ -17,6 +17,7 @@ use raftmq_raft::{Change, Purpose, Role, RoleState};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use crate::consume::skips::with_jumps;
 use crate::consume::readers::{Protocol, Readers};
 use crate::consume::retry_queues::is_retry_queue_of;
 use crate::error::{Error, LimitReached};
@@ -26,7 +27,7 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::Task;
 use crate::replica::Replica;
 use crate::state::{
-    AppliedReset, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops, RETRIES_FEATURE_LEVEL,
+    AppliedReset, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops, RETRIES_FEATURE_LEVEL, Jump, SkipCause, Span, State,
 };
 
 /// In a replicated command, a consumer offset takes at most this many bytes besides its group and topic names. These are four
@@ -62,6 +63,8 @@ struct PendingOffsetTable {
     waiters: Vec<oneshot::Sender<Result<(), Error>>>,
     /// The progress of pending offset resets.
     resets: HashMap<GroupQueue, ResetState>,
+    /// The offsets below the first pull in each queue that has no committed offset yet. They enter the log with its first commit.
+    unpulled: HashMap<GroupQueue, Span>,
     /// A cached count of the committed and pending offsets, with the time when it was taken. It may be an overestimate.
     committed_count: Option<(Instant, usize)>,
 }
@@ -143,6 +146,39 @@ impl PendingOffsets {
         if self.committed.has_begun(group, topic) || is_retry_queue_of(group, topic) {
             self.readers.record(Protocol::Pull, group, topic, wait);
         }
+    }
+
+    /// Remembers where a consumer group begins to pull a queue. One that `has_position` may have begun at an earlier leader.
+    pub(crate) fn record_start(&self, group: &str, topic: &str, queue_id: u32, offset: u64, has_position: bool) {
+        if self.committed.get(group, topic, queue_id).is_some() {
+            return;
+        }
+        let mut table = self.table();
+        if table.unpulled.len() < self.max {
+            let queue = GroupQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
+            let jump = if has_position { Jump::Unclear } else { Jump::Skip(SkipCause::LateStart) };
+            let span = table.unpulled.entry(queue).or_insert(Span { queue_id, offsets: 0..offset, jump });
+            span.offsets.end = span.offsets.end.min(offset);
+        }
+    }
+
+    fn with_late_starts(&self, mut change: Change, replica: &Replica, commits: &[OffsetCommit]) -> Result<Change, Error> {
+        let mut table = self.table();
+        for of_topic in commits.chunk_by(|one, next| one.group == next.group && one.topic == next.topic) {
+            let OffsetCommit { group, topic, .. } = &of_topic[0];
+            if !table.unpulled.is_empty() {
+                let first = of_topic.iter().filter(|commit| self.committed.get(group, topic, commit.queue_id).is_none());
+                let queues = first.map(|commit| GroupQueue { group: group.clone(), topic: topic.clone(), queue_id: commit.queue_id });
+                let spans = queues.filter_map(|queue| table.unpulled.remove(&queue)).collect();
+                change = with_jumps(change, replica, group, topic, spans)?;
+            }
+        }
+        Ok(change)
+    }
+
+    /// Returns the first offset that a group has neither consumed nor popped, by its latest commit.
+    pub(crate) fn cursor(&self, state: &State, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        state.pops.get(group, topic, queue_id).map(|leases| leases.next).or_else(|| self.get(group, topic, queue_id))
     }
 
     /// Adds an offset to the next round of proposals, unless it is committed already.
@@ -298,6 +334,7 @@ impl PendingOffsets {
     /// Discards the pending offsets of a group.
     pub(crate) fn discard_group(&self, group: &str) {
         let mut table = self.table();
+        table.unpulled.retain(|queue, _| queue.group != group);
         if let Some(topics) = table.offsets.remove(group) {
             table.len -= topics.values().map(HashMap::len).sum::<usize>();
         }
@@ -306,6 +343,7 @@ impl PendingOffsets {
     /// Discards the pending offsets for a topic.
     pub(crate) fn discard_topic(&self, topic: &str) {
         let mut table = self.table();
+        table.unpulled.retain(|queue, _| queue.topic != topic);
         let PendingOffsetTable { offsets, len, .. } = &mut *table;
         offsets.retain(|_, topics| {
             *len -= topics.remove(topic).map_or(0, |queues| queues.len());
@@ -416,11 +454,12 @@ impl PendingOffsets {
         }
         let mut outcome = Ok(());
         for batch in commits {
-            match commit_change(replica, batch.clone()) {
+            let change = commit_change(replica, batch.clone()).map_err(Error::from);
+            match change.and_then(|change| self.with_late_starts(change, replica, &batch)) {
                 Err(error) => {
                     tracing::warn!(%error, offsets = batch.len(), "consumer offsets are dropped, because they are too large for one log entry");
                     self.remove_pending(&batch);
-                    outcome = Err(error.into());
+                    outcome = Err(error);
                 }
                 // Invariant 8: clients get their acknowledgements only after this proposal has succeeded.
                 Ok(change) => match lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await {

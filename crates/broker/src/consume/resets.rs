@@ -13,6 +13,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
+use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
 use crate::consume::offsets::{PendingOffsets, split_resets};
@@ -27,7 +28,7 @@ use crate::queue::queues::{QueueLookup, read_all};
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::state::{
-    DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand,
+    DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, Incident,
     OffsetCommand, OffsetCommit, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
 };
 
@@ -143,6 +144,7 @@ impl OffsetResetter {
         movement: Movement,
     ) -> Result<Vec<(u32, u64)>, Error> {
         let offsets = self.reset_one_group(group, topic, queue_id, target, movement).await?;
+        self.replica.record_event(Incident::Reset { group: group.to_owned(), topic: topic.name.clone() });
         let skips_all = movement == Movement::Any && queue_id.is_none() && self.skips_retries(topic, target);
         // A replay of the base group must not skip the backlog of a lane that is further behind.
         let movement = if skips_all { Movement::Any } else { Movement::Rewind };
@@ -237,10 +239,8 @@ impl OffsetResetter {
         Ok(new_offsets)
     }
 
-    /// Returns the first offset that a group has neither consumed nor popped, by its latest commit.
     fn cursor(&self, PopQueue { group, topic, queue_id }: &PopQueue) -> Option<u64> {
-        let leases = self.replica.state().pops.get(group, topic, *queue_id);
-        leases.map(|leases| leases.next).or_else(|| self.offsets.get(group, topic, *queue_id))
+        self.offsets.cursor(self.replica.state(), group, topic, *queue_id)
     }
 
     /// Returns the effect of a reset on a queue. A popped message stays in flight while it waits for its retry, so a rewind and
@@ -416,7 +416,11 @@ impl OffsetResetter {
                 resets.iter().map(|reset| OffsetCommit { group: lane.to_owned(), ..reset.clone() }).collect();
             self.reset_offsets(&leadership, lane, own).await?;
         }
+        let topics = BTreeSet::from_iter(resets.iter().map(|reset| reset.topic.clone()));
         self.reset_offsets(&leadership, destination, resets).await?;
+        for topic in topics {
+            self.replica.record_event(Incident::Reset { group: destination.to_owned(), topic });
+        }
         for (queue, deferred) in deferred {
             let offsets: Vec<_> = deferred.within(0..u64::MAX).collect();
             for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX) {
@@ -483,6 +487,13 @@ impl OffsetResetter {
         }
         for command in resets.iter().filter_map(|reset| self.obsolete_deferrals(reset)) {
             change = change.with_command::<Deferred>(&command)?;
+        }
+        for of_topic in resets.chunk_by(|one, next| one.topic == next.topic) {
+            let spans = of_topic.iter().flat_map(|reset| {
+                let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
+                spans_of_reset(&self.replica, &queue, self.cursor(&queue).unwrap_or(0), reset.offset, SPANS_MAX / resets.len())
+            });
+            change = with_jumps(change, &self.replica, &of_topic[0].group, &of_topic[0].topic, spans.collect())?;
         }
         Ok(change)
     }

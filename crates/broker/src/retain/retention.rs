@@ -63,7 +63,7 @@ use crate::retain::archiving::{change_topics, recheck_below};
 use crate::retain::claims::{Claim, Rules};
 use crate::state::{
     ARCHIVE_FEATURE_LEVEL, Archived, CARRY_FEATURE_LEVEL, Carried, CarryCommand, ExpiryCommand,
-    ExpiryOffsets, Recall, Rescues, Topic,
+    ExpiryOffsets, Incident, Recall, Rescues, Topic,
 };
 use archived::follow_expired_topics;
 use carrier::Carrier;
@@ -429,7 +429,7 @@ impl Retention {
             }
             if let Some(full) = decision.forced_by.filter(|_| at + 1 == decision.steps.len() && !is_archived)
             {
-                log_early_deletion(full, step.end);
+                log_early_deletion(full, step.end);self.replica.record_event(Incident::EarlyDeletion { full_node: Some(full.disk.node) });
             }
         }
         group.allow_term_entries_on_full_disk(hold.as_ref().is_some_and(|hold| hold.until_leader_acts));
@@ -494,7 +494,7 @@ impl Retention {
         drop(copy_lock);
         if is_given_up {
             let reason = "messages are deleted although they are not archived, as `delete_unarchived` allows";
-            tracing::warn!(event = "early-deletion", physical_offset = end, "{reason}");
+            tracing::warn!(event = "early-deletion", physical_offset = end, "{reason}");self.replica.record_event(Incident::EarlyDeletion { full_node: None });
         }
         self.add_losses(losses);
         self.forget_recalls(&mandate.leadership, recalled).await
@@ -587,6 +587,7 @@ impl Retention {
                 messages,
                 "messages expired before a consumer group consumed them"
             );
+self.replica.record_event(Incident::UnconsumedExpired { group: group.clone(), topic: topic.clone(), messages });
             let key = (group, topic);
             if status.losses.len() < UNCONSUMED_LOSSES_MAX || status.losses.contains_key(&key) {
                 *status.losses.entry(key).or_default() += messages;

@@ -401,7 +401,33 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("spread added", change::<Spreads>(NamedCommand::Add { value: Spread::default(), max: 1 })),
         ("spread deleted", change::<Spreads>(NamedCommand::Delete { name: String::new() })),
         ("spread put", change::<Spreads>(NamedCommand::Put(sample_spread()))),
+        ("skips begun", change::<Skips>(SkipCommand::Begin { is_unread: false })),
+        ("skips added", reading_step(ReadingStep::Jumps(sample_spans()))),
+        ("filters changed", reading_step(ReadingStep::Filters { filters: [("TAG".into(), "a".into())].into(), cursors: vec![(1, 2)] })),
+        ("events added", change::<Events>(sample_events())),
     ]
+}
+
+fn reading_step(step: ReadingStep) -> Change {
+    change::<Skips>(SkipCommand::Add { group: "g".into(), topic: "t".into(), time_ms: Some(1), step })
+}
+
+fn sample_spans() -> Vec<Span> {
+    let skips = [SkipCause::Reset, SkipCause::LateStart, SkipCause::Discarded, SkipCause::Acknowledged].map(Jump::Skip);
+    skips.into_iter().chain([Jump::Unclear, Jump::Rewind]).map(|jump| Span { queue_id: 1, offsets: 2..3, jump }).collect()
+}
+
+fn sample_events() -> EventList {
+    use raftmq_raft::ElectionCause::*;
+    let elections = [Start, Transfer, Silence, Unknown].map(|cause| Incident::Election { leader: 1, former: Some(2), cause, duration_ms: Some(3) });
+    let others = [
+        Incident::Restart { node: 1 },
+        Incident::Layout("{}".into()),
+        Incident::Reset { group: "g".into(), topic: "t".into() },
+        Incident::EarlyDeletion { full_node: Some(1) },
+        Incident::UnconsumedExpired { group: "g".into(), topic: "t".into(), messages: 1 },
+    ];
+    EventList { events: (1..).zip(elections.into_iter().chain(others)).collect(), runs: [(1, (2, 3))].into() }
 }
 
 fn sample_spread() -> Spread {
@@ -570,7 +596,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        28,
+        29,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

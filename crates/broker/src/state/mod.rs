@@ -39,6 +39,8 @@
 //! | [`LevelRecalls`] | 33 | the messages with a delay level that an operator has cancelled |
 //! | [`Records`] | 34 | the users, settings, topics and consumer groups that operators want the cluster to have |
 //! | [`Spreads`] | 35 | the queues that topics have on all broker groups |
+//! | [`Skips`] | 36 | the ranges that consumer groups have skipped, and the filters that they have had |
+//! | [`Events`] | 37 | recent elections, restarts and other events |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -60,6 +62,7 @@ mod deferred;
 mod delay;
 pub mod delivery_attributes;
 mod deployments;
+mod events;
 mod expiry_offsets;
 mod extractors;
 #[cfg(test)]
@@ -94,6 +97,7 @@ mod request_modes;
 mod rescues;
 mod reset_floors;
 mod retry_cutoffs;
+mod skips;
 mod spreads;
 mod topics;
 mod unfinished_upgrade;
@@ -161,6 +165,10 @@ pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
 pub use rescues::Rescues;
 pub use reset_floors::{FloorCommand, ResetFloors};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
+pub use events::{EventList, Events, HISTORY_FEATURE_LEVEL, Incident};
+pub(crate) use events::{Runs, push_event};
+pub(crate) use skips::{FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCommand, Span};
+pub use skips::{SkipCause, Skips};
 pub use spreads::{NextQueues, OrderKey, SentQueues, Spread, Spreads};
 pub(crate) use topics::DEDUP_WINDOW_MS;
 pub use topics::{
@@ -211,6 +219,7 @@ pub struct State {
     pub journal: Arc<Journal>,
     pub records: Arc<Records>,
     pub spreads: Arc<Spreads>,
+    pub events: Arc<Events>,
     pub deferred: Arc<Deferred>,
     pub reset_floors: Arc<ResetFloors>,
     pub deployments: Arc<Deployments>,
@@ -270,6 +279,7 @@ impl Default for State {
             journal: Arc::default(),
             records: Arc::default(),
             spreads,
+events: Arc::default(),
         }
     }
 }
@@ -341,7 +351,7 @@ impl State {
             .with(self.broadcasters.clone())
             .with(self.level_recalls.clone())
             .with(self.records.clone())
-            .with(self.spreads.clone())
+            .with(self.spreads.clone()).with(self.offsets.skips.clone()).with(self.events.clone())
     }
 }
 

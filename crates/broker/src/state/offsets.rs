@@ -19,6 +19,7 @@ use super::child_offsets::{ChildOffsets, is_child};
 use super::deferred::{DEPLOYMENT_FEATURE_LEVEL, Deferred};
 use super::offset_commit::OffsetCommit;
 use super::recent_deletions::{OffsetsByGroup, RecentDeletions};
+use super::skips::Skips;
 use super::topics::Topics;
 use super::unfinished_upgrade::{Note, deletions_in, notes_of};
 
@@ -59,6 +60,8 @@ pub struct Offsets {
     pub(super) deletions: Arc<RecentDeletions>,
     /// Deferred messages are deleted together with the offsets of their topic or their group.
     pub(super) deferred: Arc<Deferred>,
+    /// So are the skipped ranges.
+    pub(crate) skips: Arc<Skips>,
     resets: RwLock<PendingResets>,
     /// Number of pending resets. It lets readers skip the lock when there are none.
     reset_count: AtomicUsize,
@@ -89,7 +92,7 @@ impl Offsets {
             deferred: Arc::new(Deferred::new(topics.clone())),
             topics,
             committed: RwLock::default(),
-            children: Arc::default(),
+            children: Arc::default(),skips: Arc::default(),
             deletions: Arc::default(),
             resets: RwLock::default(),
             reset_count: AtomicUsize::new(0),
@@ -240,7 +243,7 @@ impl Offsets {
     pub(super) fn forget_topic(&self, topic: &str) {
         self.committed.write().remove_topic(topic);
         self.children.forget_topic(topic);
-        self.deferred.forget_topic(topic);
+        self.deferred.forget_topic(topic);self.skips.forget_topic(topic);
         self.change_resets(|resets| resets.pending.remove_topic(topic));
     }
 
@@ -283,7 +286,7 @@ impl Table for Offsets {
             OffsetCommand::ForgetGroup(group) => {
                 self.committed.write().remove_group(&group);
                 self.children.forget_group(&group);
-                self.deferred.forget_group(&group);
+                self.deferred.forget_group(&group);self.skips.forget_group(&group);
                 self.change_resets(|resets| resets.pending.remove_group(&group));
             }
             OffsetCommand::ForgetTopic { group, topic } => {

@@ -21,6 +21,7 @@ use super::group_queue::PopQueue;
 use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases};
 use super::offset_commit::OffsetCommit;
 use super::offsets::Offsets;
+use super::skips::{Jump, ReadingStep, RecordedStep, SkipCause, Span};
 
 /// The feature level of spare names for retry queues, of retry cutoffs, and of commits that end leases.
 pub(crate) const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
@@ -341,6 +342,17 @@ impl Table for Pops {
     /// *Invariant 12* of ARCHITECTURE.md.
     fn is_with_messages(command: &PopCommand) -> bool {
         matches!(command, PopCommand::Expire { .. })
+    }
+
+    fn apply_at(&self, command: PopCommand, physical_offset: u64) -> Result<bool, StoreError> {
+        if let PopCommand::Start { group, topic, offsets } = &command {
+            let is_late = |(id, offset): &&(u32, u64)| *offset > 0 && !is_child(*id) && self.offsets.get(group, topic, *id).is_none();
+            let jump = Jump::Skip(SkipCause::LateStart);
+            let spans = offsets.iter().filter(is_late).map(|&(queue_id, offset)| Span { queue_id, offsets: 0..offset, jump });
+            let step = ReadingStep::Jumps(spans.collect());
+            self.offsets.skips.add(group, topic, RecordedStep { physical_offset, time_ms: None, step });
+        }
+        self.apply(command)
     }
 
     fn apply(&self, command: PopCommand) -> Result<bool, StoreError> {

@@ -221,6 +221,11 @@ impl Layout {
         self.change.as_ref().filter(|change| !change.state().has_ended())
     }
 
+    /// Returns the id, the title and the state of the change that runs or has run last.
+    pub fn latest_change(&self) -> Option<(u64, &Translated, StepState)> {
+        self.change.as_ref().map(|change| (change.id, &change.title, change.state()))
+    }
+
     fn unfinished_tasks(&self) -> impl Iterator<Item = &Task> {
         let steps = self.running_change().into_iter().flat_map(|change| &change.steps);
         steps.filter(|step| !step.state.has_ended()).map(|step| &step.task)

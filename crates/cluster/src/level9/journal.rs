@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftmq_message::matched_texts::PARTLY_MADE;
 use raftmq_api::{Problem, ProblemKind, Request};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
@@ -58,7 +59,7 @@ pub(crate) async fn act_everywhere(
             Err(problem) => {
                 let names = Vec::from_iter(done.into_iter().map(|(name, _)| name)).join(", ");
                 return Err(ProblemKind::OutcomeUnknown
-                    .with(format!("{name}: {problem}; the change is made on {names}")));
+                    .with(format!("{name}: {problem}{PARTLY_MADE}{names}")));
             }
         }
     }

@@ -225,7 +225,7 @@ async fn discard(reader: &mut ReadHalf, mut bytes: u64) -> io::Result<()> {
 fn reply_to_recorded(notes: &[u8], channel: &Channel) {
     let number = |bytes: &[u8]| bytes.try_into().map_or(0, i32::from_le_bytes);
     let (opaques, pulls) = notes[REQUEST_NOTES_AT..].split_at(REQUEST_NOTES_MAX * 4);
-    let refusal = Refusal::unavailable("the outcome is unknown: the broker was restarted");
+    let refusal = Refusal::outcome_unknown("the broker was restarted");
     channel.write(|out| {
         for opaque in opaques.chunks_exact(4).map(number).filter(|opaque| *opaque != 0) {
             refusal.write(out, Serialization::Json, opaque);

@@ -3,7 +3,7 @@
 use raftmq_message::topic::{TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC};
 
 use crate::cluster::{MemberRole, SetMember};
-use crate::groups::{Reset, ResetOffsets};
+use crate::groups::{ChangeGroup, Reset, ResetOffsets};
 use crate::interventions::{RedeliverMessage, SkipMessage};
 use crate::layout::{AddBroker, DecommissionNode, Rebalance, ResizeTopic, RetireBroker, SpreadTopic};
 use crate::leases::{EndLease, LeaseEnd, RequestMode};
@@ -234,6 +234,7 @@ impl Request {
     /// Says what has happened after `brokers` have executed an action.
     pub fn outcome(&self, brokers: &str) -> String {
         match self {
+            _ if self.is_empty_change() => tr!("effect-nothing-given"),
             Self::SetMember(change) => tr!("effect-has-accepted-change-of-node", brokers, node = change.node),
             Self::TransferLeadership(to) => tr!("effect-node-leads", node = to.node, brokers),
             Self::StepDown(from) => tr!("effect-node-no-longer-leads", node = from.node, brokers),
@@ -308,6 +309,15 @@ impl Request {
             Self::CancelLayoutChange(_) => tr!("effect-change-is-being-cancelled"),
             _ => tr!("effect-done-on", brokers),
         }
+    }
+
+    fn is_empty_change(&self) -> bool {
+        let empty: Self = match self.clone() {
+            Self::ChangeTopic(ChangeTopic { topic, broker, .. }) => ChangeTopic { topic, broker, ..Default::default() }.into(),
+            Self::ChangeGroup(ChangeGroup { group, broker, .. }) => ChangeGroup { group, broker, ..Default::default() }.into(),
+            _ => return false,
+        };
+        empty.parameters() == self.parameters()
     }
 
     /// Returns the query for the messages that an action lets expire, if it changes their retention.

@@ -1,5 +1,6 @@
 //! Converts between operations and the text fields of paths, query strings and forms. An operation's schema gives each field its type.
 
+use raftmq_message::matched_texts::NO_PARAMETER;
 use std::sync::LazyLock;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -62,7 +63,7 @@ impl Spec {
                 let known: Vec<_> =
                     schemas.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
                 return Err(invalid(format!(
-                    "there is no parameter {}: use one of [{}]",
+                    "{NO_PARAMETER} {}: use one of [{}]",
                     quoted(name),
                     known.join(", ")
                 )));

@@ -9,6 +9,9 @@ use utoipa::ToSchema;
 use crate::clients::Client;
 use crate::cluster::Finding;
 
+/// A consumer group lags if its oldest unconsumed message has this age. Clients commit their offsets every 5 s.
+pub const LAG_MS_MIN: u64 = 30_000;
+
 /// List the consumer groups and their lag, sorted by name
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
 #[serde(deny_unknown_fields)]

@@ -7,7 +7,7 @@
 //! | module | content |
 //! |---|---|
 //! | `operations` | the table of all operations: method, path, permission and result |
-//! | `cluster`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
+//! | `cluster`, `events`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
 //! | `lite_topics`, `archive` | the same for lite topics and light queues, and for the archive |
 //! | `layout` | the same for the nodes and the places of the broker groups |
 //! | `timeline` | the messages of one timeline |
@@ -23,6 +23,7 @@ mod archive;
 mod clients;
 mod cluster;
 mod effects;
+mod events;
 mod fields;
 mod groups;
 mod interventions;
@@ -50,6 +51,7 @@ mod users;
 pub use archive::*;
 pub use clients::*;
 pub use cluster::*;
+pub use events::*;
 pub use fields::{HttpRequest, percent_encoded};
 pub use groups::*;
 pub use interventions::*;

@@ -4,6 +4,7 @@ use raftmq_message::child::is_light_queue;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::events::ClusterEvent;
 use crate::archive::Archive;
 use crate::clients::Client;
 use crate::cluster::Broker;
@@ -41,6 +42,7 @@ impl Request {
         Ok(Some(match self {
             Self::ListArchives(_) => table::<Archive>(answer)?,
             Self::ListBrokers(_) => table::<Broker>(answer)?,
+Self::ListEvents(_) => table::<ClusterEvent>(answer)?,
             Self::ListTopics(_) => table::<TopicSummary>(answer)?,
             // The positions in a light queue's list are those in the topics of its messages.
             Self::ListMessages(list) if is_light_queue(&list.topic) => table::<Message>(answer)?,

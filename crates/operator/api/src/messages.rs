@@ -342,6 +342,9 @@ pub struct Event {
     /// True if the message waits because it is deferred.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_deferred: bool,
+    /// Set if the consumer group was moved past the message. The kind is then `unknown`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<Skip>,
     /// The way in which a transaction has ended; left out if the log no longer tells.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<TransactionOutcome>,
@@ -391,6 +394,23 @@ pub enum EventKind {
     Unknown,
 }
 
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
+pub struct Skip {
+    pub cause: SkipReason,
+    pub time_ms: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SkipReason {
+    SkippedByReset,
+    /// The consumer group began to read at a later message.
+    SkippedAtStart,
+    /// An operator has given up the deferred message.
+    Discarded,
+    AcknowledgedByOperator,
+}
+
 /// Tells whether a consumer group has consumed a message.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Consumption {
@@ -402,6 +422,9 @@ pub struct Consumption {
     /// True if the message waits for a consumer whose subscription matches it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_deferred: bool,
+    /// Set if the consumer group was moved past the message. The state is then `unknown`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<Skip>,
     /// The consumer's host; null unless a trace records it.
     pub consumer: Option<String>,
     /// Null unless a trace records it.
@@ -413,12 +436,12 @@ pub struct Consumption {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ConsumptionState {
-    /// The consumer group's offset is past the message. A reset or a late start has the same effect.
+    /// A consumer has committed or acknowledged the message, and its filter matched.
     Consumed,
-    /// The consumer group's present subscription excludes the message.
+    /// The consumer group's filter excluded the message when it was passed, or excludes it now if it was not passed yet.
     Filtered,
     Waiting,
-    /// The consumer group broadcasts, or the search for the message's retries could not be completed.
+    /// The consumer group broadcasts, the record is incomplete, or `skipped` tells what has happened.
     #[default]
     Unknown,
     /// A consumer has popped the message, and has not acknowledged it.

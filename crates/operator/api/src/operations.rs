@@ -10,6 +10,7 @@ use serde_json::Value;
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
+use crate::events::*;
 use crate::archive::*;
 use crate::clients::*;
 use crate::cluster::*;
@@ -131,6 +132,7 @@ const UPDATE_GROUP: Permission = Permission::Group(&[Action::Update]);
 operations! {
     GetSession: GET "/session", VIEW => Session;
     GetOverview: GET "/overview", VIEW => Overview;
+    ListEvents: GET "/events", VIEW => Page<ClusterEvent>;
     ListBrokers: GET "/brokers", VIEW => Page<Broker>;
     GetBroker: GET "/brokers/{broker}", VIEW => Broker;
     SetMember: PUT "/brokers/{broker}/members/{node}", OWN => Done;
@@ -202,6 +204,14 @@ pub trait Service: Send + Sync {
     /// # Errors
     /// The caller lacks a permission for this operation.
     fn check(&self, request: &Request) -> Result<(), Problem>;
+
+    /// Finds the mistakes in an action that show without executing it.
+    ///
+    /// # Errors
+    /// A value is invalid.
+    fn validate(&self, _request: &Request) -> Result<(), Problem> {
+        Ok(())
+    }
 }
 
 /// Splits an answer into the operation's result and the warnings.

@@ -9,11 +9,11 @@ use raftmq_message::properties::names;
 use crate::archive::Archive;
 use crate::clients::Client;
 use crate::cluster::{Broker, Disk, Member, MemberState, Rejection, Severity};
-use crate::groups::{Drain, Group, GroupSummary, Lane, QueueProgress, QueueReset, Subscription};
+use crate::groups::{Drain, Group, GroupSummary, LAG_MS_MIN, Lane, QueueProgress, QueueReset, Subscription};
 use crate::language::term;
 use crate::leases::InFlightMessage;
 use crate::lite_topics::LiteTopic;
-use crate::messages::{Body, Event, EventKind};
+use crate::messages::{Body, Event, EventKind, Skip, SkipReason};
 use crate::messages::{Consumption, ConsumptionState, GetMessage, Message, MessageDetails};
 use crate::pending::{Content, DelayedMessage, Transaction};
 use crate::settings::Setting;
@@ -106,7 +106,7 @@ rows! {
         "Node": Id(member.node),
         "State": State(member.state.label(), member.state.severity()),
         "Votes": yes_no(member.votes),
-        "Behind": Cell::of(member.lag, Count),
+        "Behind": Cell::of(member.lag.filter(|_| member.state != MemberState::Absent), Count),
         "Disk": Cell::of(member.disk.as_ref(), disk_cell),
         "Clock": Cell::of(member.clock_ahead_ms, |ms| Cell::text(format!("{ms:+} ms"))),
         "Version": Cell::of(member.version.as_ref(), Cell::text),
@@ -199,11 +199,7 @@ rows! {
     }
     Consumption, consumption {
         "Consumer group": link(&consumption.group, Link::Group),
-        "State": State(delivery_state(name_of(&consumption.state), consumption.owner.as_ref(), consumption.is_deferred), match consumption.state {
-            ConsumptionState::Consumed => None,
-            ConsumptionState::Dead => Some(Severity::Warning),
-            _ => Some(Severity::Info),
-        }),
+        "State": consumption.state_cell(),
         "Consumer": consumption.consumer.as_ref().map_or(unknown(), Cell::text),
         "Time": consumption.consumed_ms.map_or(unknown(), Time),
         "Result": consumption.succeeded
@@ -211,12 +207,7 @@ rows! {
     }
     Event, event {
         "Time": event.time_ms.map_or(Cell::Phrase(tr!("cell-now")), Time),
-        "Event": State(delivery_state(event.outcome.as_ref().map_or_else(|| name_of(&event.kind), name_of).replace('_', " "), event.owner.as_ref(), event.is_deferred), match event.kind {
-            EventKind::Consumed | EventKind::ListenerSucceeded => None,
-            EventKind::Failed | EventKind::ListenerFailed => Some(Severity::Warning),
-            EventKind::DeadLetter => Some(Severity::Critical),
-            _ => Some(Severity::Info),
-        }),
+        "Event": event.kind_cell(),
         "Consumer group": Cell::of(event.group.as_ref(), |group| link(group, Link::Group)),
         "Attempt": Cell::of(event.attempt, |attempt| Id(attempt.into())),
         "Consumer": Cell::of(event.consumer.as_ref(), Cell::text),
@@ -385,6 +376,39 @@ fn queue_name(broker: &str, queue: u32, child: Option<&str>) -> String {
     child.map_or_else(|| format!("{broker}/{queue}"), |name| format!("{broker}/{name}"))
 }
 
+impl Consumption {
+    pub fn state_cell(&self) -> Cell {
+        let name = self.skipped.map_or_else(|| name_of(&self.state), |skip| name_of(&skip.cause).replace('_', " "));
+        let severity = match self.state {
+            ConsumptionState::Consumed => None,
+            ConsumptionState::Dead => Some(Severity::Warning),
+            _ => Some(severity_of(self.skipped)),
+        };
+        State(delivery_state(name, self.owner.as_ref(), self.is_deferred), severity)
+    }
+}
+
+impl Event {
+    pub fn kind_cell(&self) -> Cell {
+        let detail = self.outcome.as_ref().map(name_of).or(self.skipped.map(|skip| name_of(&skip.cause)));
+        let name = detail.unwrap_or_else(|| name_of(&self.kind)).replace('_', " ");
+        let severity = match self.kind {
+            EventKind::Consumed | EventKind::ListenerSucceeded => None,
+            EventKind::Failed | EventKind::ListenerFailed => Some(Severity::Warning),
+            EventKind::DeadLetter => Some(Severity::Critical),
+            _ => Some(severity_of(self.skipped)),
+        };
+        State(delivery_state(name, self.owner.as_ref(), self.is_deferred), severity)
+    }
+}
+
+fn severity_of(skipped: Option<Skip>) -> Severity {
+    match skipped.map(|skip| skip.cause) {
+        None | Some(SkipReason::SkippedAtStart) => Severity::Info,
+        Some(_) => Severity::Warning,
+    }
+}
+
 impl QueueProgress {
     /// Returns BROKER/QUEUE, with the name of a lite topic in place of a number.
     pub fn name(&self) -> String {
@@ -482,7 +506,15 @@ impl GroupSummary {
                 State(tr!("cell-offline"), Some(if *lag > 0 { Severity::Warning } else { Severity::Info }))
             }
             Self { is_broadcasting: true, .. } => State(tr!("cell-broadcasting"), None),
-            _ => State(tr!("cell-online"), None),
+            _ => State(tr!("cell-online"), (self.lag_ms >= LAG_MS_MIN).then_some(Severity::Warning)),
+        }
+    }
+
+    /// Like [`Self::state`], whose words programs read, but says so if a running consumer group lags.
+    pub fn health(&self) -> Cell {
+        match self.state() {
+            State(text, severity @ Some(_)) if text == tr!("cell-online") => State(tr!("cell-behind"), severity),
+            other => other,
         }
     }
 }

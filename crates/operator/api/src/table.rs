@@ -112,6 +112,19 @@ impl Table {
         self
     }
 
+    /// Replaces the cells of a column, or adds it at the end.
+    pub fn with_column(mut self, name: &'static str, cells: impl Iterator<Item = Cell>) -> Self {
+        let at = self.columns.iter().position(|column| *column == name);
+        self.columns.extend(at.is_none().then_some(name));
+        for (row, cell) in self.rows.iter_mut().zip(cells) {
+            match at {
+                Some(at) => row[at] = cell,
+                None => row.push(cell),
+            }
+        }
+        self
+    }
+
     /// Returns the columns with these names in this order, as far as the table has them.
     pub fn only(&self, names: &[&str]) -> Self {
         let kept: Vec<_> =

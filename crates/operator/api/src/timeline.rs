@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, TRANS_CHECK_MAX_TIME_TOPIC, WAITING_TOPICS};
 
-use crate::messages::Message;
+use crate::messages::{Consumption, ConsumptionState, Message, MessageDetails, SkipReason};
 
 impl Message {
     /// Returns true for a retry or a dead letter.
@@ -35,6 +35,33 @@ impl Message {
     /// Returns the topic by which people know the message. The position of a waiting message is not valid in that topic.
     pub fn shown_topic(&self) -> &str {
         if self.is_waiting || self.is_given_up() { self.target_topic() } else { &self.topic }
+    }
+
+}
+
+impl Consumption {
+    fn urgency(&self) -> u8 {
+        match (self.state, self.skipped.map(|skip| skip.cause)) {
+            (ConsumptionState::Dead, _) => 0,
+            (ConsumptionState::Retrying, _) => 1,
+            (ConsumptionState::Filtered, _) | (_, Some(SkipReason::SkippedAtStart)) => 6,
+            (_, Some(_)) => 2,
+            (ConsumptionState::Waiting | ConsumptionState::InFlight, _) => 3,
+            (ConsumptionState::Unknown, _) => 4,
+            (ConsumptionState::Consumed, _) => 5,
+        }
+    }
+}
+
+impl MessageDetails {
+    pub fn worst_consumption(&self) -> Option<&Consumption> {
+        self.consumption.iter().min_by_key(|one| one.urgency())
+    }
+
+    /// Returns a number that is lowest for messages that have failed.
+    pub fn urgency(&self) -> u8 {
+        let has_failed = self.message.is_given_up() || self.message.topic.starts_with(DLQ_PREFIX);
+        if has_failed { 0 } else { self.worst_consumption().map_or(u8::MAX, Consumption::urgency) }
     }
 }
 

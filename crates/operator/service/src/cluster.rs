@@ -39,7 +39,7 @@ use users::UserComparison;
 /// Executes operations for the operators who talk to this node, and for other nodes.
 pub struct Admin {
     pub cluster: Cluster,
-    members: Arc<Members>,
+    pub(crate) members: Arc<Members>,
     reports: Reports,
     sender: Sender,
     known: KnownBrokers,
@@ -197,6 +197,12 @@ impl Admin {
             Request::GetBroker(get) => json!(self.reports.brokers(&fan_out, Some(&get.broker)).await?.pop()),
             Request::ListArchives(_) => {
                 json!(Page::whole(self.reports.archives(&fan_out, broker.as_deref()).await?))
+            }
+            Request::ListEvents(list) => {
+                let size = page_size(list.limit)?;
+                let mut events = operation.parts::<Vec<ClusterEvent>>().await?.concat();
+                events.sort_by_key(|event| event.time_ms);
+                json!(Page::whole(events.into_iter().rev().take(size).collect()))
             }
             Request::ListAudit(list) => json!(self.reports.audit_log(&fan_out, list).await?),
             Request::ListTopics(list) => operation.page(list.limit, TopicSummary::key, Merge::absorb).await?,
@@ -451,7 +457,8 @@ impl Execution<'_> {
                 let is_guess = matches!(known.state, ConsumptionState::Filtered | ConsumptionState::Unknown);
                 let state =
                     if is_guess && trace.succeeded != Some(false) { trace.state } else { known.state };
-                *known = Consumption { state, ..trace };
+                let skipped = known.skipped.filter(|_| trace.succeeded != Some(true));
+*known = Consumption { state: if skipped.is_some() { known.state } else { state }, skipped, ..trace };
             }
         }
         details.timeline.sort_by_key(|event| event.time_ms.unwrap_or(i64::MAX));

@@ -21,8 +21,6 @@ use crate::node::NodeParts;
 
 /// The overview names this many consumer groups.
 pub(crate) const OVERVIEW_GROUPS_MAX: usize = 10;
-/// A group lags if its oldest unconsumed message has this age. Clients commit their offsets every 5 s.
-const LAG_MS_MIN: u64 = 30_000;
 /// A transaction without a producer is reported from this age on. A restart of its producer takes less time.
 const UNDECIDED_MS_MIN: u64 = 300_000;
 /// A dead letter is reported for this long.

@@ -124,4 +124,8 @@ impl Service for CallerSession {
     fn check(&self, request: &Request) -> Result<(), Problem> {
         self.caller.check(self.admin.node(), request).map_err(|denial| ProblemKind::Forbidden.with(denial))
     }
+
+    fn validate(&self, request: &Request) -> Result<(), Problem> {
+        self.admin.members.validate(request)
+    }
 }

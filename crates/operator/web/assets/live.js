@@ -1,6 +1,6 @@
 // @ts-check
-// Keeps the live parts of a page current, applies the reader's time zone, suggests names, copies bodies, and shows the values of
-// plots. Every page also works without this script.
+// Keeps the live parts of a page current, applies the reader's time zone, suggests names, copies bodies, shows the values of
+// plots, and lets actions be confirmed in their dialogs. Every page also works without this script.
 "use strict";
 
 const REFRESH_MS = 2000;
@@ -114,12 +114,65 @@ function showReading(event) {
  * @param {HTMLElement} dialog */
 function followFocus(dialog) {
   dialog.addEventListener("toggle", () => {
+    if (!dialog.matches(":popover-open")) dialog.querySelector(".step")?.remove();
     const field = dialog.querySelector("input:not([type=hidden]), select, textarea, button");
     if (field instanceof HTMLElement && dialog.matches(":popover-open") && !dialog.contains(document.activeElement)) field.focus();
   });
   dialog.addEventListener("focusout", ({ relatedTarget }) => {
     if (relatedTarget instanceof Node && !dialog.contains(relatedTarget)) dialog.hidePopover();
   });
+}
+
+/** Opens a dialog for a button that has none. It is outside the live parts, so no update changes it.
+ * @param {string} title */
+function openDialog(title) {
+  const dialog = Object.assign(document.createElement("div"), { className: "dialog", popover: "auto", role: "dialog", ariaLabel: title });
+  dialog.append(Object.assign(document.createElement("h2"), { textContent: title }));
+  dialog.addEventListener("toggle", () => dialog.matches(":popover-open") || dialog.remove());
+  document.querySelector("main")?.append(dialog);
+  followFocus(dialog);
+  dialog.showPopover();
+  return dialog;
+}
+
+/** Shows a confirmation in the place of a dialog's form, or an error above that form.
+ * @param {HTMLElement} dialog @param {Element[]} parts */
+function showStep(dialog, parts) {
+  const step = Object.assign(document.createElement("div"), { className: "step", tabIndex: -1 });
+  step.append(...parts);
+  step.querySelector(".back")?.addEventListener("click", (event) => {
+    event.preventDefault();
+    step.remove();
+    const button = dialog.querySelector("button");
+    if (button) button.focus();
+    else dialog.hidePopover();
+  });
+  dialog.querySelector(".step")?.remove();
+  dialog.querySelector("h2")?.after(step);
+  if (!dialog.isConnected) document.querySelector("main")?.append(dialog);
+  dialog.togglePopover(true);
+  step.focus();
+}
+
+/** Sends the form of an action without leaving the page, so that its values survive an error.
+ * @param {SubmitEvent} event */
+async function submitAction(event) {
+  const { target: form, submitter } = event;
+  if (!(form instanceof HTMLFormElement) || !form.matches("[action^='/ui/actions/']")) return;
+  event.preventDefault();
+  if (form.ariaBusy) return;
+  form.ariaBusy = "true";
+  const own = form.closest(".dialog");
+  const body = new URLSearchParams([...new FormData(form, submitter)].map(([name, value]) => [name, String(value)]));
+  const response = await fetch(form.action, { method: "POST", body, headers: { "X-Refresh": "1" } }).catch(() => undefined);
+  if (response?.redirected) return location.assign(response.url);
+  const page = new DOMParser().parseFromString((await response?.text().catch(() => "")) ?? "", "text/html");
+  form.ariaBusy = null;
+  showLocalTimes(page);
+  const parts = [...page.querySelectorAll(response?.ok ? "#warnings p, main > .notice, .confirmation" : "main .notice.critical")];
+  const lost = response?.status === 401 ? "logged-out" : body.has("confirmed") ? "unanswered" : "down";
+  if (parts.length === 0) parts.push(Object.assign(document.createElement("p"), { className: "notice critical", role: "alert", textContent: textOf(lost) }));
+  showStep(own instanceof HTMLElement ? own : openDialog(submitter?.textContent ?? ""), parts);
 }
 
 /** @param {Node} node */
@@ -129,7 +182,7 @@ const keyOf = (node) => (node instanceof HTMLElement ? node.dataset.key : undefi
  * @param {Node} shown
  * @param {Node} fresh */
 function update(shown, fresh) {
-  if (shown.isEqualNode(fresh)) return;
+  if (shown.isEqualNode(fresh) || (shown instanceof Element && shown.matches(":popover-open"))) return;
   if (shown instanceof Text && fresh instanceof Text) {
     shown.data = fresh.data;
   } else if (shown instanceof Element && fresh instanceof Element && shown.tagName === fresh.tagName) {
@@ -259,6 +312,7 @@ document.querySelectorAll(".part.time").forEach(useLocalTime);
 [...document.querySelectorAll("input")].filter((input) => input.dataset.names).forEach(suggestNames);
 for (const dialog of document.querySelectorAll(".dialog")) if (dialog instanceof HTMLElement) followFocus(dialog);
 document.addEventListener("click", copyBody);
+document.addEventListener("submit", submitAction);
 for (const type of ["pointermove", "pointerdown", "keyup", "scroll"]) document.addEventListener(type, showReading);
 const pause = document.getElementById("pause");
 if (pause && document.querySelector("[data-live]:not(#warnings)")) keepCurrent(pause);

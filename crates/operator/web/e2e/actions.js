@@ -66,9 +66,9 @@ export async function checkActions(tab, cluster) {
 
   await tab.visit("/ui/settings?search=retention", "Change a setting");
   await tab.submit("Change a setting", { key: "retention_hours", value: "soon" });
-  await tab.confirm("Set retention_hours to soon", "expected");
-  await page.getByRole("link", { name: "Go back" }).click();
-  await tab.submit("Change a setting", { key: "retention_hours", value: "48" });
+  await tab.expect("expected");
+  await tab.fill(page.locator("form.fields"), { value: "48" });
+  await tab.press("Continue");
   await tab.confirm("Set retention_hours to 48", "retention_hours is 48");
 
   await tab.visit("/ui/brokers/broker-b", "Make leader");

@@ -95,7 +95,7 @@ export class Tab {
   /** @param {string | RegExp} effect @param {string | RegExp} outcome */
   async confirm(effect, outcome) {
     await this.expect(effect);
-    await this.press("Confirm");
+    await this.page.locator("button[name=confirmed]").click();
     await this.expect(outcome);
   }
 }

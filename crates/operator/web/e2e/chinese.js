@@ -37,7 +37,7 @@ export async function checkChinese(tab, screenshots) {
   await tab.fill(page.getByRole("dialog"), { topic: "Settings" });
   await tab.press("下一步");
   await tab.expect("在每个 Broker 上创建主题 Settings，含 8 个队列。");
-  await tab.press("确认");
+  await tab.press("创建 Settings");
   await tab.expect("主题 Settings 已在 broker-a, broker-b, broker-c 上创建。");
   assert.equal(await page.locator("h1").innerText(), "Settings");
 

@@ -25,6 +25,9 @@ async function checkOverview(tab) {
   const ranks = [];
   for (const finding of await page.locator(".findings > li").all()) {
     ranks.push(SEVERITIES.indexOf(String(await finding.getAttribute("class"))));
+    assert(await finding.locator(".remedy").isHidden());
+    await finding.locator("summary").click();
+    assert(await finding.locator(".remedy").isVisible());
     assert.notEqual(await finding.locator(".remedy").innerText(), "");
     if ((await finding.innerText()).includes("Consumer group")) assert((await finding.locator("a, button").count()) > 0);
   }

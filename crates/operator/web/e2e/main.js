@@ -13,12 +13,13 @@ import { checkDesign } from "./design.js";
 import { checkFaults, measure } from "./faults.js";
 import { checkOnCall } from "./on-call.js";
 import { fillShop } from "./shop.js";
+import { checkShort } from "./short.js";
 import { checkBehaviour, checkViews } from "./views.js";
 
 const { values: options } = parseArgs({
   options: {
     small: { type: "boolean", default: false },
-    only: { type: "string", default: "views,design,on-call,chinese,actions,faults,members,users" },
+    only: { type: "string", default: "short,views,design,on-call,chinese,actions,faults,members,users" },
     screenshots: { type: "string", default: "target/screenshots" },
     serve: { type: "string" },
   },
@@ -80,6 +81,7 @@ async function checkSecureCluster(cluster) {
 }
 
 try {
+  if (runs("short")) await Cluster.with([], (cluster) => inEachMode("short", cluster, (tab) => checkShort(tab, cluster, options.screenshots)));
   if (["views", "design", "on-call", "chinese", "actions", "faults"].some(runs) || options.serve) {
     await Cluster.with(["--groups", "3", "--", "--transaction-timeout-ms", "3600000"], checkShop);
   }

@@ -9,6 +9,7 @@ const LONG_PATH = `/ui/topics/${encodeURIComponent(LONG_TOPIC)}`;
  * @type {[string, string | RegExp, ...string[]][]} */
 export const VIEWS = [
   ["/", "Consumer group billing", "overview wide-light", "overview phone-dark"],
+  ["/ui/events", "was elected"],
   ["/ui/brokers", "broker-c"],
   ["/ui/brokers/broker-a", "Make leader"],
   ["/ui/topics", "inventory-00001"],
@@ -85,7 +86,7 @@ export async function checkBehaviour(tab, cluster) {
   await tab.expect("typed-0");
   await page.keyboard.press("Enter");
   await tab.expect("Create the topic typed-1");
-  await tabTo("Confirm");
+  await tabTo("Create typed-1");
   await page.keyboard.press("Enter");
   await tab.expect("The topic typed-1 is created");
 }

@@ -13,12 +13,13 @@ use raftmq_api::*;
 use raftmq_message::topic::dlq_topic;
 use serde_json::Map;
 
+use crate::labels::{label_of, label_of_reset};
 use crate::findings::with_commands;
 use crate::forms::{action_url, hidden_fields};
 use crate::http::{
-    Fields, Host, body_bytes_max, cookie, header, parse_fields, read_body, refuse_other_sites, take_field,
+    Fields, Host, body_bytes_max, cookie, header, parse_fields, read_body, refuse_other_sites, status_of, take_field,
 };
-use crate::layout::{Section, View, error_page, page};
+use crate::layout::{Section, View, alert, error_page, page};
 use crate::login::begin_visit;
 use crate::pickers::compose;
 use crate::tables::fixed_table;
@@ -28,6 +29,8 @@ use crate::visit::{UI_PREFIX, Visit, own_url, url_of};
 const NOTICE_COOKIE: &str = "raftmq_notice";
 pub(crate) const NO_NOTICE: &str = "raftmq_notice=; Path=/ui; Max-Age=0";
 const NOTICE_CHARS_MAX: usize = 400;
+/// After these errors, the form is shown again with its values.
+const CORRECTABLE: [ProblemKind; 5] = [ProblemKind::Invalid, ProblemKind::NotFound, ProblemKind::Exists, ProblemKind::Refused, ProblemKind::Unavailable];
 
 pub(crate) fn notice_of(head: &Parts) -> Option<String> {
     // The script's requests must not take the notice from the page that is about to load.
@@ -47,8 +50,17 @@ pub(crate) async fn handle(
     let handled = async {
         refuse_other_sites(&head)?;
         let spec = Spec::find(&name).ok_or_else(|| ProblemKind::NotFound.with("there is no such action"))?;
-        let fields = parse_fields(&read_body(body, body_bytes_max(spec)).await?);
-        confirm_or_execute(&mut visit, spec, fields, host.now_ms()).await
+        let mut fields = parse_fields(&read_body(body, body_bytes_max(spec)).await?);
+        visit.url = own_url(take_field(&mut fields, "back"));
+        let is_confirmed = take_field(&mut fields, "confirmed").is_some();
+        match confirm_or_execute(&mut visit, spec, &mut fields, is_confirmed, host.now_ms()).await {
+            Err(problem) if spec.method != "GET" && CORRECTABLE.contains(&problem.kind) => {
+                let content = html! { (alert(&problem)) (visit.form_again(spec, &fields)) };
+                let view = View::new(Section::None, problem.kind.describe().1, content);
+                Ok((status_of(&problem), page(Some(&visit), None, &view)).into_response())
+            }
+            other => other,
+        }
     };
     Box::pin(handled).await.unwrap_or_else(|problem| error_page(Some(&visit), &problem, &visit.url))
 }
@@ -56,15 +68,14 @@ pub(crate) async fn handle(
 async fn confirm_or_execute(
     visit: &mut Visit,
     spec: &Spec,
-    mut fields: Fields,
+    fields: &mut Fields,
+    is_confirmed: bool,
     now_ms: i64,
 ) -> Result<Response, Problem> {
-    visit.url = own_url(take_field(&mut fields, "back"));
-    let is_confirmed = take_field(&mut fields, "confirmed").is_some();
-    compose(&mut fields)?;
+    compose(fields)?;
     // Browsers send each line break as two characters.
     fields.iter_mut().for_each(|(_, value)| *value = value.replace("\r\n", "\n"));
-    let action = spec.request(Map::new(), &fields)?.with_absolute_times(now_ms, |utc_ms| utc_ms);
+    let action = spec.request(Map::new(), fields)?.with_absolute_times(now_ms, |utc_ms| utc_ms);
     let effect = action.effect().ok_or_else(|| {
         ProblemKind::Invalid
             .with("this operation only reads data, so you cannot submit it through a form for changes")
@@ -73,9 +84,12 @@ async fn confirm_or_execute(
         return execute(visit, action).await;
     }
     visit.service.check(&action)?;
+visit.service.validate(&action)?;
+let mut label = label_of(&action);
     let preview = match &action {
         Request::ResetOffsets(request) => {
             let reset = visit.call(ResetOffsets { preview: true, ..request.clone() }).await?;
+label = label_of_reset(&reset);
             html! {
                 p.notice.warning { (reset.summary()) }
                 @if let Some(get) = only_skipped(request, &reset) { (Box::pin(messages(visit, &action, get.into())).await) }
@@ -124,9 +138,9 @@ async fn confirm_or_execute(
         p.effect { (with_commands(&effect)) }
         @for (_, ms) in action.times() { p { (tr!("ui-time-is-understood-as")) " " (crate::widgets::cell(&table::Cell::Time(ms), usize::MAX)) } }
         (preview)
-        (confirmation(visit, &action, tr!("ui-confirm")))
+        (confirmation(visit, &action, label))
     };
-    Ok(page(Some(visit), None, &View::new(Section::None, tr!("ui-please-confirm"), content)))
+    Ok(page(Some(visit), None, &View::new(Section::None, tr!("ui-please-confirm"), html! { div.confirmation { (content) } })))
 }
 
 /// Shows the further consequences of an action that has a dry run, and fails if the action would.
@@ -180,7 +194,7 @@ fn confirmation(visit: &Visit, action: &Request, label: String) -> Markup {
             (hidden_fields(action.fields()))
             input type="hidden" name="back" value=(visit.url);
             button class=(if action.is_destructive() { "primary danger" } else { "primary" }) name="confirmed" value="true" { (label) }
-            a.button href=(visit.url) { (if matches!(action, Request::CancelDelayed(_)) { tr!("ui-go-back") } else { tr!("ui-cancel") }) }
+            a.button.back href=(visit.url) { (if matches!(action, Request::CancelDelayed(_)) { tr!("ui-go-back") } else { tr!("ui-cancel") }) }
         }
     }
 }
@@ -211,7 +225,7 @@ async fn execute(visit: &mut Visit, action: Request) -> Result<Response, Problem
                 return Ok(page(
                     Some(visit),
                     Some(&resent.summary()),
-                    &View::new(Section::None, tr!("ui-more-dead-letters-remain"), rest),
+                    &View::new(Section::None, tr!("ui-more-dead-letters-remain"), html! { div.confirmation { (rest) } }),
                 ));
             }
             (resent.summary(), None)
@@ -223,7 +237,7 @@ async fn execute(visit: &mut Visit, action: Request) -> Result<Response, Problem
                 return Ok(page(
                     Some(visit),
                     Some(&done.summary()),
-                    &View::new(Section::None, tr!("ui-delayed-messages"), rest),
+                    &View::new(Section::None, tr!("ui-delayed-messages"), html! { div.confirmation { (rest) } }),
                 ));
             }
             (done.summary(), None)

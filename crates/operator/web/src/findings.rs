@@ -1,10 +1,12 @@
 //! The list of the things that need attention. Each has its cause, its remedy and the first step towards that.
 
 use maud::{Markup, html};
+use raftmq_api::table::Link;
 use raftmq_api::text::{name_of, one_line, word_of};
 use raftmq_api::*;
 use raftmq_message::topic::TRANS_CHECK_MAX_TIME_TOPIC;
 
+use crate::widgets::link_url;
 use crate::visit::Visit;
 
 impl Visit {
@@ -16,10 +18,12 @@ impl Visit {
             @if !findings.is_empty() {
                 ul.findings {
                     @for finding in findings {
-                        li class=(name_of(&finding.severity)) {
+                        li class=(name_of(&finding.severity)) data-key=(key_of(finding)) {
                             span.state { (word_of(&finding.severity)) }
-                            div { p.cause { (one_line(&finding.text)) } p.remedy { (with_commands(&finding.remedy)) } }
+                            p.cause { (with_links(finding)) }
+                            details.fold { summary { (tr!("ui-remedy")) } }
                             div.controls { (self.first_steps(finding, group)) }
+                            p.remedy { (with_commands(&finding.remedy)) " " code { (one_line(&finding.name)) } }
                         }
                     }
                 }
@@ -46,10 +50,27 @@ impl Visit {
             @if let Some(message) = &finding.message {
                 (self.link(tr!("ui-show-message"), name, message.clone()))
             }
-            @if let Some(group) = &finding.group {
-                (self.link(tr!("ui-open"), group, GetGroup { group: group.clone() }))
-            } @else if let (Some(broker), None) = (&finding.broker, finding.next_step) {
-                (self.link(tr!("ui-open"), broker, GetBroker { broker: broker.clone() }))
+        }
+    }
+}
+
+/// An update of the page keeps a finding open by this key.
+fn key_of(Finding { name, broker, group, .. }: &Finding) -> String {
+    percent_encoded(&format!("{name} {}", group.as_ref().or(broker.as_ref()).map_or("", String::as_str)))
+}
+
+/// Renders the text of a finding, in which the names of its broker group and its consumer group are links.
+fn with_links(finding: &Finding) -> Markup {
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "_-%|".contains(c);
+    let (mut broker, mut group) = (finding.broker.clone(), finding.group.clone());
+    let text = one_line(&finding.text);
+    html! {
+        @for piece in text.split_inclusive(|c| !is_in_name(c)) {
+            @let word = piece.trim_end_matches(|c| !is_in_name(c));
+            @let link = broker.take_if(|name| name == word).map(Link::Broker).or_else(|| group.take_if(|name| name == word).map(Link::Group));
+            @match link {
+                Some(link) => { a href=(link_url(&link)) translate="no" { (word) } (piece[word.len()..]) },
+                None => (piece),
             }
         }
     }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use raftmq_api::text::one_line;
 use raftmq_api::tr;
-use raftmq_api::{Request, percent_encoded};
+use raftmq_api::{Request, Spec, percent_encoded};
 
 use crate::visit::{Visit, url_of};
 
@@ -67,6 +67,20 @@ impl Visit {
                         }
                     }
                 }
+            }
+        }
+    }
+
+    /// Renders the values of a failed action for another attempt. Only a browser without scripts shows this form.
+    pub(crate) fn form_again(&self, spec: &Spec, fields: &[(String, String)]) -> Markup {
+        html! {
+            form.fields.card method="post" action={ "/ui/actions/" (spec.name) } {
+                @for (name, value) in fields {
+                    @let field = input(one_line(name.replace('_', " ")), name).value(&Some(value));
+                    @if name == "secret" { (field.password()) } @else if value.contains('\n') { (field.lines()) } @else { (field) }
+                }
+                input type="hidden" name="back" value=(self.url);
+                div.controls { button.primary { (tr!("ui-continue")) } a.button href=(self.url) { (tr!("ui-go-back")) } }
             }
         }
     }
@@ -160,7 +174,7 @@ impl maud::Render for Input<'_> {
             label class=[self.has_lines.then_some("wide")] {
                 span { (self.label) }
                 @if self.has_lines {
-                    textarea name=(self.name) rows="3" required[self.is_required] spellcheck="false" {}
+                    textarea name=(self.name) rows="3" required[self.is_required] spellcheck="false" { (self.value.as_deref().unwrap_or_default()) }
                 } @else {
                     input name=(self.name) type=(self.kind.unwrap_or("text")) value=[&self.value] min=[self.min] pattern=[self.pattern]
                         required[self.is_required] data-names=[self.names] autocomplete=(completion) autocapitalize="off" spellcheck="false";

@@ -8,6 +8,7 @@ use axum::http::Method;
 use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, any, get, on};
+use raftmq_message::matched_texts::NO_OPERATION;
 use raftmq_api::text::{quoted, safe_json};
 use raftmq_api::{API_PREFIX, GetSession, OPERATIONS, Problem, ProblemDetails, ProblemKind, Spec, openapi};
 use serde_json::{Map, Value, json};
@@ -77,7 +78,7 @@ async fn description(State(host): HostState, request: Request) -> Response {
 async fn refuse(State(host): HostState, request: Request, kind: ProblemKind) -> Response {
     let head = request.into_parts().0;
     let detail = format!(
-        "there is no operation {} {}: {API_PREFIX}/openapi.json lists all operations",
+        "{NO_OPERATION} {} {}: {API_PREFIX}/openapi.json lists all operations",
         head.method,
         quoted(head.uri.path())
     );

@@ -92,13 +92,14 @@ impl View {
 }
 
 /// The script takes its texts from the page.
-fn script_texts() -> [(&'static str, String); 8] {
+fn script_texts() -> [(&'static str, String); 9] {
     [
         ("pause", tr!("ui-pause-updates")),
         ("resume", tr!("ui-resume-updates")),
         ("outdated", tr!("ui-figures-below-are-outdated")),
         ("logged-out", tr!("ui-your-login-has-ended-load")),
         ("down", tr!("ui-this-node-does-not-answer")),
+("unanswered", tr!("ui-action-unanswered")),
         ("copied", tr!("ui-copied")),
         ("not-copied", tr!("ui-copying-has-failed")),
         ("gap", tr!("ui-messages-arrive-faster-than-this")),

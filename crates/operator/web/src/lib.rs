@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `http` | reads requests, and refuses those of other sites; the headers of all responses |
 //! | `json_api` | the JSON API |
-//! | `ui`, `actions`, `login` | the routes of pages; confirmation and execution of actions; logins |
+//! | `ui`, `actions`, `labels`, `login` | the routes of pages; confirmation and execution of actions; logins |
 //! | `visit`, `layout` | the state of one page view, and the frame around it |
 //! | `pages` | the content of each page |
 //! | `tables`, `message_table`, `body`, `findings` | tables; lists of messages; a body; what needs attention |
@@ -19,6 +19,7 @@ mod findings;
 mod forms;
 mod http;
 mod json_api;
+mod labels;
 mod language;
 mod layout;
 mod login;

@@ -101,7 +101,7 @@ impl Visit {
         )
     }
 
-    fn opened(&self, content: Option<&Body>, place: Option<&GetMessage>, facts: Markup) -> Markup {
+    pub(crate) fn opened(&self, content: Option<&Body>, place: Option<&GetMessage>, facts: Markup) -> Markup {
         let url = place.filter(|place| self.may((*place).clone())).map(|place| url_of(place.clone()));
         html! {
             div.opened {

@@ -14,6 +14,7 @@
 //! | [`topic`] | names of topics and groups: validation, retry, dead-letter and system topics |
 //! | [`child`] | names of lite topics and light queues |
 //! | [`kv`] | the KV configuration of name servers |
+//! | [`matched_texts`] | the error texts by which released programs decide |
 //! | [`migration`] | names that brokers share with `raftmq migrate` |
 //!
 //! This crate does no network or file I/O, and does not depend on Raft.
@@ -26,6 +27,7 @@ pub mod hash;
 pub mod id;
 pub mod java_properties;
 pub mod kv;
+pub mod matched_texts;
 pub mod migration;
 pub mod properties;
 pub mod record;

@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use raftmq_raft::Purpose;
+use raftmq_raft::{Change, Purpose};
 use raftmq_store::StoreError;
 use raftmq_world::RecentMap;
 use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
 
+use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::consume::owed::{ChildBacklog, Retries, child_backlogs};
 use crate::consume::pop::PopService;
 use crate::error::{ChildError, Error, LimitReached, NotServing};
@@ -21,7 +22,7 @@ use crate::limits::{CHILD_OFFSETS_MAX, CHILDREN_PER_COMMAND_MAX};
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::queue::child_reader::ChildReader;
 use crate::replica::Replica;
-use crate::state::{LiteGroup, PopCommand, Pops, Subscriber, SubscriptionGroup};
+use crate::state::{LiteGroup, PopCommand, PopQueue, Pops, Subscriber, SubscriptionGroup};
 
 /// Exclusive groups share this many locks, by the hash of their names.
 const TURN_LOCKS: usize = 256;
@@ -190,7 +191,13 @@ impl LiteService {
                 topic: lite.parent.into(),
                 offsets: moves.to_vec(),
             };
-            lock.write(Entry::command::<Pops>(purpose, &seek)?).await.stored()?;
+            let spans = moves.iter().flat_map(|&(queue_id, target)| {
+                let popped = self.replica.state().pops.get(lite.name, lite.parent, queue_id).map(|leases| leases.next);
+                let cursor = popped.or_else(|| offsets.get(lite.name, lite.parent, queue_id)).unwrap_or(0);
+                spans_of_reset(&self.replica, &PopQueue::new(lite.name, lite.parent, queue_id), cursor, target, SPANS_MAX / moves.len())
+            });
+            let change = with_jumps(Change::new::<Pops>(&seek)?, &self.replica, lite.name, lite.parent, spans.collect())?;
+            lock.write(Entry::Change(purpose, change)).await.stored()?;
             self.pops.wake_children(lite, moves.iter().map(|(queue_id, _)| *queue_id));
         }
         Ok(())

@@ -7,6 +7,7 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
+use crate::consume::skips::{SPANS_MAX, spans_of, with_jumps};
 use super::backlog::Backlog;
 use super::retries::{Destination, Retries, consumed_topic};
 use crate::consume::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
@@ -15,7 +16,7 @@ use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, Named, NamedCommand, OffsetCommand, OffsetCommit,
-    Offsets, PopCommand, PopQueue, Pops, RetryCutoff, RetryCutoffs,
+    Offsets, PopCommand, PopQueue, Pops, RetryCutoff, RetryCutoffs, SkipCause,
 };
 
 /// One change has at most this many commands that remove a cutoff or a queue's leases.
@@ -144,12 +145,16 @@ impl Retries {
         group: &str,
         topic: Option<&str>,
     ) -> Result<(), Error> {
-        let write = async |command| {
-            lock.write(Entry::command::<Deferred>(Purpose::FreeingSpace, &command)?).in_time().await.map(drop)
+        let write = async |command, topic: String, spans| {
+            let change = with_jumps(Change::new::<Deferred>(&command)?, &self.replica, group, &topic, spans)?;
+            lock.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
         };
         for (queue, offsets) in self.replica.state().deferred.of_group(group) {
             match topic.filter(|topic| *topic != queue.topic && *topic != popped_topic(group, &queue.topic)) {
-                None => write(DeferredCommand::RemoveRange { queue, offsets: 0..u64::MAX }).await?,
+                None => {
+                    let spans = spans_of(queue.queue_id, offsets.within(0..u64::MAX), SkipCause::Discarded, SPANS_MAX);
+                    write(DeferredCommand::RemoveRange { queue: queue.clone(), offsets: 0..u64::MAX }, queue.topic, spans).await?;
+                }
                 Some(topic) if queue.topic == retry_topic(group) => {
                     let source = queue.clone();
                     let topic = topic.to_owned();
@@ -158,7 +163,8 @@ impl Retries {
                     };
                     let found: Vec<u64> = self.read(find).await?;
                     for offsets in found.chunks(DEFERRED_PER_COMMAND_MAX) {
-                        write(DeferredCommand::Remove { queue: queue.clone(), offsets: offsets.to_vec() })
+                        let spans = spans_of(queue.queue_id, offsets.iter().copied(), SkipCause::Discarded, SPANS_MAX);
+write(DeferredCommand::Remove { queue: queue.clone(), offsets: offsets.to_vec() }, queue.topic.clone(), spans)
                             .await?;
                     }
                 }

@@ -155,6 +155,17 @@ pub fn lease_of(
     message: &RecordView<'_>,
 ) -> Result<Option<(PopQueue, u64, LeaseTerms)>, StoreError> {
     let topic = message.topic();
+    let leases = places_of(replica, group, message)?.into_iter().filter_map(|(topic, queue_id, offset)| {
+        let terms = replica.state().pops.get(group, topic, queue_id)?.get(offset)?;
+        Some((PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id }, offset, terms))
+    });
+    // The list of messages in flight shows the same one of several leases.
+    Ok(leases.max_by_key(|(queue, _, terms)| (queue.topic == topic, terms.visible_ms(), queue.topic.clone())))
+}
+
+/// Returns the topic, queue id and offset of each place in which a consumer group can read a message.
+pub(super) fn places_of<'a>(replica: &Replica, group: &str, message: &RecordView<'a>) -> Result<Vec<(&'a str, u32, u64)>, StoreError> {
+    let topic = message.topic();
     let mut places =
         vec![(topic, message.queue_id().cast_unsigned(), message.queue_offset().cast_unsigned())];
     if let Some((backlog, offset)) = lite_place(replica, group, message)? {
@@ -166,12 +177,7 @@ pub fn lease_of(
                 .extend(ChildReader::new(replica, child).offset_of(message)?.map(|offset| (name, 0, offset)));
         }
     }
-    let leases = places.into_iter().filter_map(|(topic, queue_id, offset)| {
-        let terms = replica.state().pops.get(group, topic, queue_id)?.get(offset)?;
-        Some((PopQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id }, offset, terms))
-    });
-    // The list of messages in flight shows the same one of several leases.
-    Ok(leases.max_by_key(|(queue, _, terms)| (queue.topic == topic, terms.visible_ms(), queue.topic.clone())))
+    Ok(places)
 }
 
 fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fate {
@@ -184,16 +190,24 @@ fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fat
     }
 }
 
-struct CopySearch<'a> {
-    replica: &'a Replica,
-    index: &'a IndexFiles,
-    group: &'a str,
-    message: &'a RecordView<'a>,
+pub(super) struct CopySearch<'a> {
+    pub(super) replica: &'a Replica,
+    pub(super) index: &'a IndexFiles,
+    pub(super) group: &'a str,
+    pub(super) message: &'a RecordView<'a>,
 }
 
 impl CopySearch<'_> {
+    /// Returns true if the index knows a later retry or dead letter that has expired or was deleted with its topic.
+    pub(super) fn has_deleted_copy_after(&self, position: u64) -> bool {
+        let store = self.replica.store();
+        let topics = topics_of_copies(self.replica.state(), self.group, self.message);
+        let mut candidates = topics.iter().filter_map(|topic| self.candidates(topic)).flatten();
+        candidates.any(|at| at > position.max(store.expired_end()) && store.record_at(at).is_none())
+    }
+
     /// Returns the newest copy if there is one; `None` if that is unknown.
-    fn newest(&self) -> Option<Option<LogSlice>> {
+    pub(super) fn newest(&self) -> Option<Option<LogSlice>> {
         let mut copies = Vec::new();
         for topic in topics_of_copies(self.replica.state(), self.group, self.message) {
             copies.extend(self.newest_in(&topic)?);

@@ -6,6 +6,7 @@
 //! | `backlog` | the topics of a group, and its unconsumed messages in one queue |
 //! | `children`, `light` | the same for lite topics, and for light queues |
 //! | `fate` | the state of one message for one group |
+//! | `passage` | whether a passed message was consumed, filtered out or skipped |
 //! | `retries` | opens retry queues, and copies messages between them |
 //! | `redelivery` | copies messages into the retry queue of any consumer group |
 //! | `inheritance` | gives one consumer group the retries of another |
@@ -20,6 +21,7 @@ mod ending;
 mod fate;
 mod inheritance;
 mod light;
+mod passage;
 mod redelivery;
 mod retries;
 mod routing;
@@ -32,4 +34,6 @@ pub use fate::{Fate, fate_of, is_copy_for, lease_of, lite_place, topic_of_child_
 pub(crate) use light::{for_each_light_backlog, light_lags};
 pub use light::{light_backlog, light_backlogs, light_readers};
 pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, may_go_to_relative, origin_of};
+pub use passage::Passage;
+pub(crate) use passage::passage_of;
 pub use retries::Retries;

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_raft::Purpose;
 use raftmq_store::{Arrival, LogSlice};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
+use crate::consume::skips::{spans_of, step_command};
 use super::confirmations::{AnswerReport, AnswerState};
 use super::expiry::{Expiry, ExpirySchedule, MembersOf};
 use super::inbox::{Input, TermsChange};
@@ -27,7 +29,7 @@ use crate::consume::pull::{ColdReader, QueueSearch, Reach, find, readable_topic}
 use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
-use crate::leader::{CLIENT_PATIENCE, LeaderTask, Leadership, in_time};
+use crate::leader::{CLIENT_PATIENCE, Entry, LeaderTask, Leadership, in_time};
 use crate::limits::{
     INVISIBLE_TIME_MAX, Limits, OFFSETS_COMMAND_BYTES, POP_MESSAGES_MAX, POP_WAIT_MAX, PULL_BYTES_MAX,
     PULL_DISK_THREADS_MAX, RECEIPTS_PER_COMMAND_MAX,
@@ -39,7 +41,7 @@ use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::{
-    LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, Receipt, Subscriber, is_child,
+    LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, ReadingStep, Receipt, SkipCause, Skips, Subscriber, is_child,
     short_id,
 };
 
@@ -269,8 +271,15 @@ impl PopService {
 
     /// Acknowledges a message for an operator. Returns false if it is not in flight from that delivery.
     pub async fn acknowledge_as_operator(&self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
+        let replica = &self.parts.sources.replica;
+        let spans = spans_of(queue.queue_id, [receipt.offset].into_iter(), SkipCause::Acknowledged, 1);
+        let skip = step_command(replica, &queue.group, &queue.topic, ReadingStep::Jumps(spans));
         let command = PopCommand::Acknowledge { queue, receipts: vec![receipt] };
-        committed_in_time(self.parts.inbox.intervene(Box::new(|_| command))).await
+        let is_done = committed_in_time(self.parts.inbox.intervene(Box::new(|_| command))).await?;
+        if let Some(skip) = skip.filter(|_| is_done) {
+            Leadership::current(replica)?.write(Entry::command::<Skips>(Purpose::FreeingSpace, &skip)?).in_time().await?;
+        }
+        Ok(is_done)
     }
 
     /// Ends a lease for an operator, without counting an attempt. Returns false if there is no such lease.

@@ -152,7 +152,7 @@ pub(crate) fn update_consumer_offset(
     };
     Ok(async move {
         if let Some(outcome) = outcome {
-            let unknown = |_| Refusal::unavailable("the outcome is unknown: the leader changed");
+            let unknown = |_| Refusal::outcome_unknown("the leader changed");
             outcome.await.map_err(unknown)??;
         }
         Reply::empty()

@@ -151,6 +151,7 @@ fn every_column_is_translated() {
         Setting,
         User,
         AuditEntry,
+        ClusterEvent,
         LayoutNode,
         BrokerPlacement,
         LayoutStep

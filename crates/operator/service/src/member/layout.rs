@@ -53,7 +53,12 @@ impl LocalMember {
     pub(super) async fn store_layout(&self, expected: u64, layout: &Layout) -> Result<bool, Problem> {
         self.broker().replica().group().wait_for_first_feature_level().await;
         let text = LayoutText { revision: layout.revision, text: serde_json::json!(layout).to_string() };
-        self.broker().store_layout(&LayoutCommand { expected, layout: text }).await.map_err(problem_of)
+        let before = self.layout()?;
+        let is_stored = self.broker().store_layout(&LayoutCommand { expected, layout: text }).await.map_err(problem_of)?;
+        if is_stored {
+            self.record_layout_event(before.as_ref(), layout);
+        }
+        Ok(is_stored)
     }
 
     pub(super) async fn inherit(&self, definitions: Vec<Definition>) -> Result<(), Problem> {

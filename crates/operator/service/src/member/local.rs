@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_broker::metadata::MetadataError;
 use raftmq_api::language::{Language, term};
 use raftmq_api::text::quoted;
 use raftmq_api::tr;
@@ -208,7 +209,11 @@ pub(super) fn problem_of(error: Error) -> Problem {
 /// Classifies an error only by the reason under which the metrics count it. A change that the broker rejects is
 /// then invalid, which is what scripts expect of changes to topics, of deletions and of request modes.
 pub(super) fn problem_by_reason(error: Error) -> Problem {
-    let detail = error.to_string();
+    let detail = match error {
+        // Clients get RocketMQ's text.
+        Error::Metadata(MetadataError::NoQueues { .. }) => tr!("answer-no-queues"),
+        _ => error.to_string(),
+    };
     let kind = match Refusal::from(error).reason {
         RefusalReason::Unavailable | RefusalReason::Corrupt => ProblemKind::Unavailable,
         RefusalReason::OutcomeUnknown => ProblemKind::OutcomeUnknown,

@@ -1,7 +1,8 @@
 //! Shows one message with its consumer groups and its timeline.
 
+use raftmq_broker::state::SkipCause;
 use raftmq_api::*;
-use raftmq_broker::consume::owed::{Fate, is_bound, light_readers, lite_place};
+use raftmq_broker::consume::owed::{Fate, Passage, is_bound, light_readers, lite_place};
 use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
 use raftmq_broker::queue::QueueKind;
 use raftmq_message::RecordView;
@@ -18,37 +19,9 @@ impl LocalMember {
         let view = RecordView::parse(&record).ok();
         // The message of a light queue is shown as one of its own topic.
         let topic = view.as_ref().map_or(&*named.name, |message| message.topic());
-        let consumption = |group: String| {
-            let holder = view.as_ref().filter(|_| !is_retry_queue(topic));
-            let owner = holder.and_then(|message| self.broker().holder_of(&group, message));
-            let owner = owner.filter(|owner| *owner != group);
-            // A base group stands for its lanes too.
-            let is_lane = self.state().groups.is_lane(&group);
-            let reader = owner.as_deref().filter(|_| !is_lane).unwrap_or(&group);
-            let parties = self.broker().clients().parties(reader);
-            let mut filters = parties.iter().filter_map(|(party, _)| party.filter(topic)).peekable();
-            let is_filtered =
-                filters.peek().is_some() && !filters.any(|filter| filter.matches(&record, &mut 0));
-            let fate = view.as_ref().and_then(|message| self.broker().fate_of(reader, message));
-            let owner = owner.filter(|_| !is_lane || matches!(fate, Some(Fate::Ready | Fate::Passed)));
-            let state = match fate {
-                Some(Fate::InFlight) => ConsumptionState::InFlight,
-                Some(Fate::Retrying) => ConsumptionState::Retrying,
-                Some(Fate::Dead) => ConsumptionState::Dead,
-                Some(Fate::Deferred) => ConsumptionState::Waiting,
-                _ if is_filtered || is_lane && owner.is_some() => ConsumptionState::Filtered,
-                _ if self.is_broadcasting(&group) => ConsumptionState::Unknown,
-                Some(Fate::Passed) => ConsumptionState::Consumed,
-                Some(Fate::Ready) => ConsumptionState::Waiting,
-                None => ConsumptionState::Unknown,
-            };
-            Consumption {
-                group,
-                state,
-                owner,
-                is_deferred: fate == Some(Fate::Deferred),
-                ..Consumption::default()
-            }
+        let consumption = |group: String| match &view {
+            Some(message) => self.consumption(group, message, &record),
+            None => Consumption { group, ..Consumption::default() },
         };
         // The later copies of a retry may be those of other groups.
         let original =
@@ -78,5 +51,50 @@ impl LocalMember {
         let mut timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();
         timeline.extend(with_copies.is_partial.then(|| event(EventKind::Unknown, None)));
         Ok(MessageDetails { message, consumption, timeline })
+    }
+
+    fn consumption(&self, group: String, message: &RecordView<'_>, bytes: &[u8]) -> Consumption {
+        let topic = message.topic();
+        let owner = if is_retry_queue(topic) { None } else { self.broker().holder_of(&group, message) };
+        let owner = owner.filter(|owner| *owner != group);
+        // A base group stands for its lanes too.
+        let is_lane = self.state().groups.is_lane(&group);
+        let reader = owner.clone().filter(|_| !is_lane).unwrap_or(group.clone());
+        let parties = self.broker().clients().parties(&reader);
+        let mut filters = parties.iter().filter_map(|(party, _)| party.filter(topic)).peekable();
+        let is_filtered = filters.peek().is_some() && !filters.any(|filter| filter.matches(bytes, &mut 0));
+        let is_broadcasting = self.is_broadcasting(&group);
+        let fate = self.broker().fate_of(&reader, message);
+        let owner = owner.filter(|_| !is_lane || matches!(fate, Some(Fate::Ready | Fate::Passed)));
+        let mut skipped = None;
+        let state = match fate {
+            Some(Fate::InFlight) => ConsumptionState::InFlight,
+            Some(Fate::Retrying) => ConsumptionState::Retrying,
+            Some(Fate::Dead) => ConsumptionState::Dead,
+            Some(Fate::Deferred) => ConsumptionState::Waiting,
+            _ if is_lane && owner.is_some() => ConsumptionState::Filtered,
+            Some(Fate::Passed) if !is_broadcasting => match self.broker().passage_of(&reader, message) {
+                Passage::Consumed => ConsumptionState::Consumed,
+                Passage::Filtered => ConsumptionState::Filtered,
+                Passage::Skipped { cause, time_ms } => {
+                    skipped = Some(Skip { cause: reason_of(cause), time_ms });
+                    ConsumptionState::Unknown
+                }
+                Passage::Unknown => ConsumptionState::Unknown,
+            },
+            Some(_) if is_filtered => ConsumptionState::Filtered,
+            Some(Fate::Ready) if !is_broadcasting => ConsumptionState::Waiting,
+            _ => ConsumptionState::Unknown,
+        };
+        Consumption { group, state, owner, skipped, is_deferred: fate == Some(Fate::Deferred), ..Consumption::default() }
+    }
+}
+
+fn reason_of(cause: SkipCause) -> SkipReason {
+    match cause {
+        SkipCause::Reset => SkipReason::SkippedByReset,
+        SkipCause::LateStart => SkipReason::SkippedAtStart,
+        SkipCause::Discarded => SkipReason::Discarded,
+        SkipCause::Acknowledged => SkipReason::AcknowledgedByOperator,
     }
 }

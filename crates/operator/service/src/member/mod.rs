@@ -2,6 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | `events`, `validation` | recent events; the check of a form before its confirmation |
 //! | `local` | the member, and the errors that all parts share |
 //! | `actions` | passes each action to its part |
 //! | `topics`, `groups`, `clients`, `users` | lists, details and changes |
@@ -30,6 +31,7 @@ mod clients;
 mod content;
 mod dead_letters;
 mod deploying;
+mod events;
 mod groups;
 mod handover;
 mod interventions;
@@ -54,6 +56,7 @@ mod topics;
 mod traces;
 mod transactions;
 mod users;
+mod validation;
 mod waiting;
 
 use std::sync::Arc;
@@ -178,6 +181,7 @@ impl LocalMember {
             Request::ListUsers(list) => json_of(self.list_users(&list)),
             Request::GetBrokerUsers(_) => Ok(json!(self.all_users())),
             Request::GetUser(get) => json_of(self.user(&get.name)),
+Request::ListEvents(_) => json_of(self.events()),
             Request::ListAudit(list) => json_of(self.audit_entries(&list)),
             other => Err(not_of_member(&other)),
         }

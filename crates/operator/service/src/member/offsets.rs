@@ -8,7 +8,7 @@ use raftmq_broker::consume::resets::{OffsetTarget, QueueMove};
 use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue};
 use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::queues::read_all;
-use raftmq_broker::state::PopQueue;
+use raftmq_broker::state::{Incident, PopQueue};
 use raftmq_store::StoreError;
 
 use super::lite_topics::LISTED_CHILDREN_MAX;
@@ -103,6 +103,7 @@ impl LocalMember {
             .seek_in_lite_topics(&group, names, position, !reset.rewind_only)
             .await
             .map_err(problem_of)?;
+        self.broker().replica().record_event(Incident::Reset { group: reset.group, topic: reset.topic });
         Ok(effect)
     }
 

@@ -25,6 +25,26 @@ const PERMISSIONS: [(TopicPermission, u32); 4] = [
     (TopicPermission::Both, perm::READ | perm::WRITE),
 ];
 
+pub(super) fn first_settings(CreateTopic { topic, queues, permission, ordered, attributes, broker }: CreateTopic) -> ChangeTopic {
+    let queues = queues.or(Some(DEFAULT_QUEUES));
+    let permission = Some(permission.unwrap_or_default());
+    ChangeTopic { topic, read_queues: queues, write_queues: queues, permission, ordered: Some(ordered), attributes, broker }
+}
+
+pub(super) fn topic_change(request: ChangeTopic) -> Result<TopicChange, Problem> {
+        let signed = |count: u32| i32::try_from(count).unwrap_or(i32::MAX);
+        let permission = PERMISSIONS.iter().find(|(name, _)| Some(*name) == request.permission);
+        Ok(TopicChange {
+            name: request.topic,
+            read_queues: request.read_queues.map(signed),
+            write_queues: request.write_queues.map(signed),
+            permission: permission.map(|(_, bits)| PermissionChange::ReadWrite(*bits)),
+            is_ordered: request.ordered,
+            attributes: attribute_changes(&request.attributes)?,
+            ..TopicChange::default()
+        })
+}
+
 impl LocalMember {
     pub(super) fn list_topics(&self, list: &ListTopics) -> Result<Page<TopicSummary>, Problem> {
         let topics = self.state().topics.all();
@@ -162,22 +182,10 @@ impl LocalMember {
     }
 
     pub(super) async fn create_topic(&self, new: CreateTopic) -> Result<Vec<String>, Problem> {
-        let CreateTopic { topic, queues, permission, ordered, attributes, broker } = new;
-        if self.state().topics.has(&topic) {
-            return Err(ProblemKind::Exists
-                .with(tr!("answer-topic-exists-already-change-it", topic = quoted(&topic))));
+        if self.state().topics.has(&new.topic) {
+            return Err(ProblemKind::Exists.with(tr!("answer-topic-exists-already-change-it", topic = quoted(&new.topic))));
         }
-        let queues = queues.or(Some(DEFAULT_QUEUES));
-        self.put_topic(ChangeTopic {
-            topic,
-            read_queues: queues,
-            write_queues: queues,
-            permission: Some(permission.unwrap_or_default()),
-            ordered: Some(ordered),
-            attributes,
-            broker,
-        })
-        .await
+        self.put_topic(first_settings(new)).await
     }
 
     pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<Vec<String>, Problem> {
@@ -190,17 +198,7 @@ impl LocalMember {
 
     /// Creates or changes a topic, and returns notes about the consequences.
     async fn put_topic(&self, request: ChangeTopic) -> Result<Vec<String>, Problem> {
-        let signed = |count: u32| i32::try_from(count).unwrap_or(i32::MAX);
-        let permission = PERMISSIONS.iter().find(|(name, _)| Some(*name) == request.permission);
-        let change = TopicChange {
-            name: request.topic,
-            read_queues: request.read_queues.map(signed),
-            write_queues: request.write_queues.map(signed),
-            permission: permission.map(|(_, bits)| PermissionChange::ReadWrite(*bits)),
-            is_ordered: request.ordered,
-            attributes: attribute_changes(&request.attributes)?,
-            ..TopicChange::default()
-        };
+        let change = topic_change(request)?;
         self.server.change_topic(&change).await.map_err(problem_by_reason)?;
         let has_unread_queues =
             self.state().topics.get(&change.name).is_some_and(|topic| topic.write_queues > topic.read_queues);

@@ -1,12 +1,16 @@
 //! The overview, and the pages of brokers.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use maud::{Markup, html};
+use tokio::time::timeout;
 use raftmq_api::table::{Cell, Table};
 use raftmq_api::text::{counted, one_line};
 use raftmq_api::*;
 
+use crate::tables::fixed_table;
+use crate::findings::with_commands;
 use super::list::{List, live_list};
 use crate::diagram::diagram;
 use crate::forms::{checkbox, input, select};
@@ -14,6 +18,9 @@ use crate::layout::{Section, View};
 use crate::plot::{Series, plot};
 use crate::visit::{Visit, url_of};
 use crate::widgets::{facts, figures};
+
+/// A broker group that hangs must not hold up the overview.
+const EVENTS_PATIENCE: Duration = Duration::from_millis(500);
 
 pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
     let Overview { findings, brokers, throughput, mut history, .. } = visit.call(GetOverview {}).await?;
@@ -27,11 +34,13 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
         series(tr!("ui-delivered"), |rates| rates.delivered),
         series(tr!("ui-rejected"), |rates| rates.rejected),
     ];
+    let is_complete = visit.warnings.is_empty();
     let content = html! {
-        section #health data-live { (health(&findings, visit.warnings.is_empty())) (totals(&brokers, &throughput)) }
+        section #health data-live { (health(&findings, is_complete)) (totals(&brokers, &throughput)) }
         section #findings data-live {
             @if !findings.is_empty() { h2 { (tr!("ui-what-needs-attention")) } (visit.findings(&findings, None)) }
         }
+        section #events data-live { h2 { (tr!("ui-recent-events")) } (Box::pin(latest_events(visit)).await) }
         section #throughput data-live { h2 { (tr!("ui-throughput")) } (plot(tr!("ui-messages-second-by-minute"), &series)) }
         section #brokers data-live {
             h2 { (tr!("ui-brokers")) }
@@ -40,6 +49,23 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
         section #nodes data-live { h2 { (tr!("ui-nodes")) } (nodes(visit, &brokers)) }
     };
     Ok(View::of_section(Section::Overview, content))
+}
+
+async fn latest_events(visit: &mut Visit) -> Markup {
+    const SHOWN_MAX: u32 = 5;
+    let found = timeout(EVENTS_PATIENCE, visit.call(ListEvents { broker: None, limit: Some(SHOWN_MAX) })).await;
+    html! {
+        @match found {
+            Ok(Ok(page)) => (fixed_table(tr!("ui-events"), &Table::of(&page.items))),
+            Ok(Err(problem)) => p.hint { (with_commands(&problem.detail)) },
+            Err(_) => p.hint { (tr!("ui-events-late")) },
+        }
+        p.controls.pager { a href=(url_of(ListEvents::default())) { (tr!("ui-all-events")) } }
+    }
+}
+
+pub(super) async fn events(visit: &mut Visit, list: ListEvents) -> Result<View, Problem> {
+    Ok(View::new(Section::Overview, tr!("ui-recent-events"), live_list(visit, tr!("ui-events"), list).await?))
 }
 
 /// Says in one line how the cluster is. `is_complete` is false if a part of the cluster has not answered.

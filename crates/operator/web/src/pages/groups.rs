@@ -33,7 +33,8 @@ pub(super) enum GroupTab {
 pub(super) async fn groups(visit: &mut Visit, list: ListGroups) -> Result<View, Problem> {
     let groups = List::<GroupSummary>::fetch(visit, list.clone()).await?;
     let has_lanes = groups.page.items.iter().any(|group| group.lane.is_some());
-    let table = groups.table.clone().without(if has_lanes { &[] } else { &["Lane of"] });
+    let table = groups.table.clone().without(if has_lanes { &[] } else { &["Lane of"] })
+        .with_column("State", groups.page.items.iter().map(GroupSummary::health));
     let actions = html! {
         (visit.form(tr!("ui-create-consumer-group"), CreateGroup::default(), &[], html! {
             (input(tr!("ui-name"), "group").new_name())
@@ -81,7 +82,7 @@ pub(super) fn group_view(visit: &Visit, group: &Group, current: GroupTab, conten
         Some(tab(GroupTab::Settings, tr!("ui-settings"), format!("{own}?view={SETTINGS_VIEW}"))),
     ];
     let content = html! { (tabs(tr!("ui-consumer-group"), pages.into_iter().flatten())) (content) };
-    let state = html! { span #group-state data-live[current == GroupTab::Progress] { (cell(&summary.state(), usize::MAX)) } };
+    let state = html! { span #group-state data-live[current == GroupTab::Progress] { (cell(&summary.health(), usize::MAX)) } };
     View::of_object(Section::Groups, &summary.name, content)
         .with_actions(html! { (state) (group_actions::urgent(visit, group)) })
 }

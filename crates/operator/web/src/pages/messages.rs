@@ -2,20 +2,18 @@
 
 use maud::{Markup, html};
 use raftmq_api::table::Table;
-use raftmq_api::text::one_line;
 use raftmq_api::*;
 
+use super::stories::{COPIES_VIEW, stories};
 use super::list::{List, message_list, or_mistake};
 use super::topics::{TAIL_VIEW, TopicTab, send_form, topic_view};
 use crate::body::{BodyView, body};
 use crate::forms::{input, select_broker};
 use crate::layout::{Section, View};
 use crate::pickers::{Choice, position};
-use crate::tables::fixed_table;
 use crate::visit::{Visit, url_of};
 use crate::widgets::{Tab, facts, tabs};
 
-const SHOWN_TIMELINES_MAX: usize = 10;
 const TIMES: [Choice; 3] = [Choice::Any, Choice::Age, Choice::Time];
 
 pub(super) async fn browse(visit: &mut Visit, query: ListMessages) -> Result<View, Problem> {
@@ -71,39 +69,11 @@ pub(super) async fn search(visit: &mut Visit, query: SearchMessages) -> Result<V
                 @let query = ListMessages { topic, from: since, until, sort, ..Default::default() };
                 (message_list(visit, query).await?)
             },
-            _ => {
-                (Box::pin(timelines(visit, query.clone())).await)
-                (message_list(visit, query).await?)
-            },
+            _ if visit.view.as_deref() == Some(COPIES_VIEW) => (message_list(visit, query).await?),
+            _ => (or_mistake(Box::pin(stories(visit, query)).await)?),
         }
     };
     Ok(View::of_section(Section::Search, content))
-}
-
-/// Shows the timelines of the newest messages that a search finds, failures first. The list below them reports any error.
-async fn timelines(visit: &mut Visit, query: SearchMessages) -> Markup {
-    let found =
-        visit.call(SearchMessages { sort: None, ..query }).await.map(|page| page.items).unwrap_or_default();
-    let distinct = distinct_messages(&found);
-    let mut shown = Vec::new();
-    for message in distinct.iter().take(SHOWN_TIMELINES_MAX) {
-        shown.extend(visit.call(message.query()).await.map(|details| (message, details.timeline)));
-    }
-    let lacks = |timeline: &[Event], kind: EventKind| timeline.iter().all(|event| event.kind != kind);
-    shown.sort_by_key(|(_, timeline)| {
-        [EventKind::DeadLetter, EventKind::RetryDue].map(|kind| lacks(timeline, kind))
-    });
-    html! {
-        @for (message, timeline) in &shown {
-            h2 {
-                (tr!("ui-timeline")) " "
-                bdi.long { (one_line(message.shown_topic())) @if message.shown_topic() == message.topic { " " (one_line(message.position())) } }
-            }
-            (fixed_table(tr!("ui-events"), &Table::of(timeline)))
-        }
-        @if shown.len() < distinct.len() { p.hint { (tr!("ui-further-timelines", shown = shown.len(), found = distinct.len())) } }
-        @if !found.is_empty() { h2 { (tr!("ui-messages-and-their-copies")) } }
-    }
 }
 
 pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, Problem> {
@@ -156,7 +126,7 @@ fn consumption_buttons(visit: &Visit, message: &Message, consumption: &Consumpti
         ConsumptionState::Waiting | ConsumptionState::InFlight if !consumption.is_deferred => {
             visit.button(tr!("ui-skip"), group, SkipMessage::new(group, message.query()))
         }
-        ConsumptionState::Consumed | ConsumptionState::Dead => {
+        ConsumptionState::Consumed | ConsumptionState::Dead | ConsumptionState::Unknown => {
             visit.button(tr!("ui-deliver-again"), group, RedeliverMessage::new(group, message.query()))
         }
         _ => html! {},

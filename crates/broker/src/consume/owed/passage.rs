@@ -1,0 +1,134 @@
+//! Tells from the table of skips how a consumer group got past a message.
+
+use raftmq_message::RecordView;
+use raftmq_message::topic::SCHEDULE_TOPIC;
+use raftmq_store::IndexFiles;
+
+use super::fate::{CopySearch, places_of};
+use crate::consume::filter::Filter;
+use crate::replica::Replica;
+use crate::state::{FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCause};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Passage {
+    Consumed,
+    Filtered,
+    Skipped { cause: SkipCause, time_ms: Option<i64> },
+    Unknown,
+}
+
+/// Judges a message whose fate is [`Fate::Passed`](super::Fate::Passed). May block on the disk.
+pub(crate) fn passage_of(replica: &Replica, index: &IndexFiles, group: &str, message: &RecordView<'_>) -> Option<Passage> {
+    let search = CopySearch { replica, index, group, message };
+    let newest = search.newest()?;
+    let copy = newest.as_ref().map(|slice| RecordView::parse(slice)).transpose().ok()?;
+    let record = copy.as_ref().unwrap_or(message);
+    let position = record.physical_offset().cast_unsigned();
+    let state = replica.state();
+    let has_rule = || state.lanes.family_of(group).is_some_and(|family| family.lanes().any(|lane| lane == group));
+    if search.has_deleted_copy_after(position) || copy.is_none() && state.groups.is_lane(group) && !has_rule() {
+        return None;
+    } else if record.topic() == SCHEDULE_TOPIC {
+        // Only a reset cancels a waiting retry of a consumer group that still exists.
+        return Some(Passage::Skipped { cause: SkipCause::Reset, time_ms: None });
+    }
+    // A copy is delivered only to a consumer whose filter matches it.
+    let matches = |filters: &FilterTexts| if copy.is_some() { Some(true) } else { matches_any(filters, record) };
+    let mut places = places_of(replica, group, record).ok()?;
+    places.retain(|(topic, queue_id, _)| state.offsets.get(group, topic, *queue_id).is_some());
+    let passages = places.into_iter().map(|(topic, queue_id, offset)| {
+        Place { queue_id, offset, position }.passage(&state.offsets.skips.history(group, topic), matches)
+    });
+    passages.min_by_key(|passage| *passage != Passage::Consumed)
+}
+
+fn matches_any(filters: &FilterTexts, record: &RecordView<'_>) -> Option<bool> {
+    filters.iter().try_fold(filters.is_empty(), |is_matched, (kind, expression)| {
+        Some(is_matched || Filter::parse(expression, Some(kind)).ok()?.matches_record(record, &mut 0))
+    })
+}
+
+struct Place {
+    queue_id: u32,
+    offset: u64,
+    /// The physical offset.
+    position: u64,
+}
+
+impl Place {
+    fn passage(&self, history: &ReadingHistory, matches: impl Fn(&FilterTexts) -> Option<bool>) -> Passage {
+        let read = |filters: &FilterTexts, is_known: bool| match matches(filters).filter(|_| is_known) {
+            Some(true) => Passage::Consumed,
+            Some(false) => Passage::Filtered,
+            None => Passage::Unknown,
+        };
+        let mut is_known = self.position >= history.complete_from;
+        let mut filters = &history.filters;
+        let mut passed = None;
+        for RecordedStep { physical_offset, time_ms, step } in &history.steps {
+            let is_stored = self.position < *physical_offset;
+            match step {
+                ReadingStep::Filters { filters: next, cursors } => {
+                    if is_stored && cursors.iter().any(|&(id, cursor)| id == self.queue_id && self.offset < cursor) {
+                        passed = passed.or_else(|| Some(read(filters, is_known)));
+                    } else if is_stored && !filters.is_disjoint(next) && matches(filters) < matches(next) {
+                        // A consumer that is still running may have passed the message, and not committed that yet.
+                        is_known = false;
+                    }
+                    filters = next;
+                }
+                ReadingStep::Jumps(spans) if is_stored => {
+                    for span in spans.iter().filter(|span| span.queue_id == self.queue_id && span.offsets.contains(&self.offset)) {
+                        passed = match span.jump {
+                            Jump::Skip(cause) => Some(Passage::Skipped { cause, time_ms: *time_ms }),
+                            Jump::Unclear => Some(Passage::Unknown),
+                            Jump::Rewind if passed.unwrap_or_else(|| read(filters, is_known)) == Passage::Consumed => return Passage::Consumed,
+                            Jump::Rewind => None,
+                        };
+                        is_known = true;
+                    }
+                }
+                ReadingStep::Jumps(_) => {}
+            }
+        }
+        passed.unwrap_or_else(|| read(filters, is_known))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Passage::*;
+    use super::*;
+    use crate::state::Span;
+
+    #[test]
+    fn steps_are_replayed_for_a_message_with_the_tag_a_at_offset_5() {
+        let jump = |offsets, jump| ReadingStep::Jumps(vec![Span { queue_id: 0, offsets, jump }]);
+        let skip = |offsets| jump(offsets, Jump::Skip(SkipCause::Reset));
+        let rewind = || jump(0..9, Jump::Rewind);
+        let tags = |tags: &str, cursor| ReadingStep::Filters {
+            filters: tags.chars().map(|tag| ("TAG".into(), tag.into())).collect(),
+            cursors: vec![(0, cursor)],
+        };
+        let skipped = Skipped { cause: SkipCause::Reset, time_ms: None };
+        for (complete_from, steps, expected) in [
+            (0, vec![skip(0..5), skip(6..9)], Consumed),
+            (0, vec![skip(5..6)], skipped),
+            (0, vec![skip(5..6), rewind()], Consumed),
+            (0, vec![rewind(), skip(0..9)], Consumed),
+            (0, vec![skip(0..9), rewind(), skip(0..9)], skipped),
+            (0, vec![tags("b", 6)], Consumed),
+            (0, vec![tags("b", 5), tags("a", 6)], Filtered),
+            (0, vec![tags("b", 0), tags("a", 5)], Consumed),
+            (0, vec![tags("b", 0), tags("ab", 5)], Unknown),
+            (0, vec![tags("b", 0), tags("a", 6), rewind()], Consumed),
+            (2, vec![], Unknown),
+            (2, vec![skip(5..6)], skipped),
+        ] {
+            let steps = steps.into_iter().map(|step| RecordedStep { physical_offset: 3, time_ms: None, step }).collect();
+            let history = ReadingHistory { complete_from, steps, ..ReadingHistory::default() };
+            let matches = |filters: &FilterTexts| Some(filters.is_empty() || filters.iter().any(|own| own.1 == "a"));
+            assert_eq!(Place { queue_id: 0, offset: 5, position: 1 }.passage(&history, matches), expected, "{history:?}");
+        }
+    }
+}
