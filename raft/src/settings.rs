@@ -93,9 +93,9 @@ pub(crate) fn raft_config(config: &GroupConfig) -> Result<Config, StartError> {
     let is_range = election_min < election_max && election_max <= ELECTION_TIMEOUT_MS_MAX;
     if config.heartbeat_ms == 0 || !is_range || election_min < 2 * config.heartbeat_ms {
         return Err(StartError::Config(format!(
-            "a heartbeat of {} ms and an election timeout of {election_min} to {election_max} ms are not \
-             valid. The timeout must be at least two heartbeats and at most {ELECTION_TIMEOUT_MS_MAX} ms, \
-             and its upper limit must be above its lower limit",
+            "the election timeout of {election_min} to {election_max} ms is not valid: it must be an \
+             increasing range, at least two heartbeats ({} ms each) and at most {ELECTION_TIMEOUT_MS_MAX} \
+             ms",
             config.heartbeat_ms
         )));
     }

@@ -24,9 +24,8 @@ const READY_LAG_MAX: u64 = 100;
 /// Returns the status text for a member that might have lost entries it had acknowledged, up to the entry `until`.
 fn possible_loss_reason(until: EntryId) -> String {
     format!(
-        "its disk may have lost entries that it had acknowledged, up to entry {} of term {}. The member \
-         is copying the log again. Until it has finished, it votes only for a candidate that has these \
-         entries or has heard from every node",
+        "its disk may have lost acknowledged entries, up to entry {} of term {}. While copying the log \
+         again, it votes only for candidates that have them or have heard from every node",
         until.index, until.term
     )
 }

@@ -130,12 +130,14 @@ pub(crate) fn check_start(args: &BrokerArgs, world: &World) -> Result<(), Config
             let dir = args.dir.display();
             match key {
                 "id" => format!(
-                    "id is {given}, but {dir} is the data directory of node {stored}. Look up in `peers` which node this host is. If it \
-                     is node {stored}, give it the settings of that node, and keep the data directory. If it is node {given}, keep this id: \
-                     stop both nodes, and move each data directory to the host of its node"
+                    "id is {given}, but {dir} is the data directory of node {stored}. If `peers` lists this \
+                     host as node {stored}, use that node's settings and keep the directory. If it is node \
+                     {given}, keep this id, stop both nodes and move each directory to its node's host"
                 ),
-                _ => format!("{key} is {given}, but {dir} was created with {stored}: set it to that value, because \
-                     this setting cannot change"),
+                _ => format!(
+                    "{key} is {given}, but {dir} was created with {stored}: set it to that value, because \
+                     this setting cannot change"
+                ),
             }
         });
     let differences: Vec<_> = differences.collect();

@@ -20,9 +20,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The reason with which a node refuses to start in a directory until its restore is complete.
 pub(crate) const UNFINISHED: &str =
     "`raftmq restore` has not finished this directory: restore the backup again into a new directory";
-pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the retention of the broker group \
-    and of its topics, and then run `raftmq settings set expiry_paused false`. Start the node only with this release or a later \
-    one, as earlier releases ignore the pause";
+pub(crate) const EXPIRY_NOTICE: &str = "nothing will be deleted, even on a full disk. Check the group's and \
+    topics' retention, then run `raftmq settings set expiry_paused false`. Never start earlier releases, \
+    which ignore the pause";
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct RecoverArgs {
@@ -165,20 +165,17 @@ async fn check_recovery(
         if answers && !matches!(successor, Ok(Ok(_))) {
             are_all_asked = false;
             print_line(format!(
-                "warning: cannot ask node {other} whether it has been recovered already. If it has, recovering \
-                 this node too would create a second broker group {broker}. If the nodes use TLS, give this \
-                 command a node's certificate with RAFTMQ_CLIENT_CA_FILE, RAFTMQ_CLIENT_CERT_FILE and \
-                 RAFTMQ_CLIENT_KEY_FILE"
+                "warning: cannot ask node {other} whether it was already recovered. If so, continuing \
+                 creates a second broker group {broker}. With TLS, give a node's certificate in \
+                 RAFTMQ_CLIENT_CA_FILE, RAFTMQ_CLIENT_CERT_FILE and RAFTMQ_CLIENT_KEY_FILE"
             ))?;
         }
         if let Ok(Ok(Some(group))) = successor {
             bail!(
-                "cannot recover this node, because node {other} at {address} has already been recovered \
-                 and now runs the new broker group {group}. Recovering this node too would create a second \
-                 broker group with the name {broker}. To use the new broker group's data, move this data \
-                 directory to another place, and let this node join that broker group. To use this node's \
-                 data instead, stop the new broker group permanently, and then recover this node. To read \
-                 a copy of this directory, use --as-copy"
+                "cannot recover this node, because node {other} at {address} has already been recovered as \
+                 the group {group}, so {broker} would exist twice. To use that group's data, move this \
+                 directory aside and join it. To use this node's data, first stop that group permanently. \
+                 To read a copy of this directory, use --as-copy"
             );
         }
     }
@@ -200,18 +197,15 @@ async fn check_recovery(
     );
     if !args.force_new_quorum {
         bail!(
-            "{reachable} of {voters} voters are reachable, which is not a majority. If the other voters \
-             are permanently lost, run this command with --force-new-quorum on one surviving node. Compare \
-             the last log entry of each surviving node, and choose the node with the highest term \
-             (election number). If the terms are equal, choose the node with the highest entry number. You \
-             then lose the messages that only the lost voters had"
+            "{reachable} of {voters} voters are reachable, which is not a majority. If the others are \
+             permanently lost, use --force-new-quorum on one survivor: the one whose last log entry has the \
+             highest term, then the highest number. You lose the messages that only the lost voters had"
         );
     }
     ensure!(
         corrupt.is_none() || args.truncate_corrupt_log,
-        "the recovery would erase the intact entries that follow the corrupt entry. Copy the directory \
-         with `cp -a`, so that `raftmq log messages` can still read these entries from the copy. Then add \
-         --truncate-corrupt-log"
+        "the recovery would erase the intact entries that follow the corrupt entry. Copy the directory with \
+         `cp -a`, so that `raftmq log messages` can still read them. Then add --truncate-corrupt-log"
     );
     address()
 }

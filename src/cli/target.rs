@@ -270,9 +270,8 @@ impl Target {
         let local = cluster.members.iter().flat_map(|member| &member.listen).find(|own| is_loopback(own));
         if let Some(broker) = local.filter(|_| !cluster.is_reached_directly(&node.addr)) {
             let problem = format!(
-                "{} is a mapped port or a proxy, and its broker advertises {broker}, which may lead to \
-                 another cluster from this host. Run this command on the node's host. If the advertised \
-                 address does lead to the right broker, give only --namesrv",
+                "{} is a mapped port or proxy whose broker advertises {broker}, which may lead to another \
+                 cluster. Run on the node's host or, if {broker} is right, give only --namesrv",
                 node.addr
             );
             return Err(ProblemKind::Invalid.with(problem).into());

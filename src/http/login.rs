@@ -92,17 +92,16 @@ impl Gate {
         self.authenticate(headers, peer.ip()).map_err(|(claimed, denial)| {
             if (self.users)().version() == 0 {
                 let remedy = if self.has_initial_users {
-                    "a new cluster imports initial_acl_file only when all its nodes and all name servers \
-                     in namesrv answer, so start the nodes and name servers that are down; the logs of the \
-                     nodes say which node or name server is missing"
+                    "a new cluster imports initial_acl_file only when all its nodes and all name servers in \
+                     namesrv answer, so start those that are down; the nodes' logs name them"
                 } else {
                     "if the first broker group is down, start it; if the cluster has no users, set \
                      initial_acl_file, or create a user with RAFTMQ_CLIENT_ACL_KEY_FILE"
                 };
                 return ProblemKind::Unavailable.with(format!(
-                    "this node cannot check logins: it has no users yet, or no leader is reachable to \
-                     confirm that its users are up to date. To log in now, connect to another node, or set \
-                     RAFTMQ_CLIENT_ACL_KEY_FILE to the path of the nodes' acl_key_file; {remedy}"
+                    "this node cannot check logins: it has no users yet, or no leader confirms them; \
+                     connect to another node, or set RAFTMQ_CLIENT_ACL_KEY_FILE to the path of the nodes' \
+                     acl_key_file; {remedy}"
                 ));
             }
             self.count_failures(peer.ip(), has_password.into());

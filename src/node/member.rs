@@ -57,9 +57,9 @@ const VOTERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
 
 /// The reason why a member accepts no login after its start.
-pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because only a leader of the first broker group can tell which users were \
-     revoked while this node was offline. Start a majority of the members of that broker group, or restart \
-     each affected node with the setting trust_stored_users";
+pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because only the first broker group's \
+    leader knows which users were revoked meanwhile. Start a majority of that group, or restart each \
+    affected node with trust_stored_users";
 
 /// Follows the error of a write for which the member has stopped.
 const WAITING_FOR_SPACE_ADVICE: &str =

@@ -254,9 +254,9 @@ pub(crate) fn read_secret(args: &BrokerArgs, disk: &dyn Disk) -> anyhow::Result<
             return Ok(None);
         }
         bail!(
-            "the setting `raft` has the address {}, which accepts connections from other hosts without \
-             authentication. Set `secret_file` (--secret-file) to a file that contains the same secret on \
-             all members. Or, if nobody else can reach the network, turn on `no_secret`",
+            "the `raft` address {} accepts connections from other hosts without authentication. Set \
+             `secret_file` (--secret-file), with one secret for all members, or `no_secret` if nobody else \
+             can reach the network",
             args.raft
         );
     };

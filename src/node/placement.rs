@@ -80,9 +80,8 @@ impl Placement {
             let dir = member_dir(self.args(), name);
             tracing::warn!(
                 event = "host-setup",
-                "{} has data of {name}, which this node does not serve. To serve that broker group, add it \
-                 to the setting `group`. To add a new broker group with the same name, move the directory \
-                 away and restart the node",
+                "{} has data of {name}, which this node does not serve. To serve it, add it to the setting \
+                 `group`. To reuse the name, move the directory away and restart",
                 dir.display()
             );
         }

@@ -4,9 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The causes and the remedy if a member and its leader have committed different entries.
-pub const FORK_ADVICE: &str = "A majority of the members has restarted with older copies of their directories, or has lost power \
-     with flush = \"async\". Keep this directory, because it may have the only copy of some messages. For \
-     the next steps, see docs/reference/returning-nodes.md#a-forked-log";
+pub const FORK_ADVICE: &str = "Most members restarted with older copies of their directories, or lost power \
+    with flush = \"async\". Keep this directory: it may have the only copy of some messages. See \
+    docs/reference/returning-nodes.md#a-forked-log";
 
 /// An error of the store. Every variant except `TooLarge`, `Archive` and `Illegal` stops the member, unless the caller can
 /// do without a write for which the [disk is full](Self::is_disk_full).
@@ -37,7 +37,7 @@ pub enum StoreError {
     Divergence(String),
     /// A setting differs from the one that the directory was created with.
     #[error("{} was created with {what} = {found}, but this node expects {wanted}. Check that this is the \
-         right data directory. If you have changed a setting, set its original value again", path.display())]
+        right data directory, and undo any change to that setting", path.display())]
     Contradiction {
         /// The file that records the setting.
         path: PathBuf,

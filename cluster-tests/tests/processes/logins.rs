@@ -228,7 +228,7 @@ fn copy_never_takes_away_the_last_super_user() {
         log.lines().any(|line| line.contains("no-users") && line.contains("raftmq user copy --from NAME"))
     });
     let copy = format!("user copy --from broker-c --addr {}", cluster.address(1, PortKind::Admin));
-    let refusal = "broker-c has no enabled super user (a user with the role `own`), so broker-a would have no super user afterwards";
+    let refusal = "broker-a would have no super user, because broker-c has none enabled";
     cluster.folder.expect(&copy, 6, refusal);
     cluster.manage(1, "user add owner --role own --broker broker-c");
     cluster.manage(1, "user set owner --enabled false --force --broker broker-c");

@@ -46,8 +46,8 @@ impl PartSender {
 pub enum VerifyError {
     /// The folder is this broker group's, and it lacks the object or has other bytes under its key.
     #[error(
-        "the archive file {url} is missing, incomplete or changed. The messages of that file are still in \
-         the log. Make sure that all members use the same archive, and find out what has changed the file"
+        "the archive file {url} is missing, incomplete or changed, but its messages are still in the log. \
+         Check that all members use the same archive, and what changed the file"
     )]
     Lost { id: ObjectId, url: String },
     #[error(transparent)]
@@ -94,15 +94,13 @@ impl Folder<'_> {
         let outcome = match owner {
             Ok(owner) if owner.get(..ORIGIN_DIGITS) == self.group.as_bytes().get(..ORIGIN_DIGITS) => Ok(()),
             Ok(owner) => Err(BucketError::Refused(format!(
-                "{place} is the archive of another broker group, {}: set --archive to another path. If \
-                 that broker group is lost, restore it from a backup. Keep the folder, because it has the \
-                 only copy of that broker group's old messages",
+                "{place} is the archive of another broker group, {}: choose another --archive. If that \
+                 group is lost, restore its backup. Keep the folder: only it has that group's old messages",
                 owner.trim_ascii().escape_ascii()
             ))),
             Err(BucketError::Missing(_)) if needs_owner => Err(BucketError::Refused(format!(
-                "{place} is not this broker group's archive, because it lacks the file `owner`: give \
-                 every member the same --archive, and make sure that all members reach the same files \
-                 there. If that file or the whole archive is lost, run `raftmq archive take-over`"
+                "{place} is not this group's archive, because it lacks the file `owner`: all members must \
+                 reach the same --archive. If the file or archive is lost, run `raftmq archive take-over`"
             ))),
             Err(BucketError::Missing(_)) if may_claim => {
                 let content = stream::iter([Bytes::from(format!("{}\n", self.group))]).boxed();

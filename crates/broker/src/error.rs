@@ -55,8 +55,8 @@ pub enum LimitReached {
     /// No more topics fit into the broker's registration request to the name servers. The field is the number of bytes that the
     /// existing topics take up in it.
     #[error(
-        "cannot add a topic, because the list of topics that the broker sends in its registration with \
-         the name servers has reached its size limit, at {0} bytes: delete unused topics"
+        "cannot add a topic, because the topic list that the broker registers with the name servers has \
+         reached its size limit, at {0} bytes: delete unused topics"
     )]
     RegistrationBytes(usize),
     #[error(
@@ -116,9 +116,8 @@ pub enum LimitReached {
     #[error("cannot begin another transaction: {0} transactions are pending, which is the limit")]
     PendingHalfMessages(usize),
     #[error(
-        "cannot accept the message: {0} take {1} % of the usable disk space, which is the limit. Wait \
-         until they take less space, or enlarge the disks. You can also cancel delayed messages with \
-         `raftmq delay cancel`, or end open transactions with `raftmq transaction`"
+        "cannot accept the message: {0} take {1} % of the usable disk space, the limit. Wait, enlarge the \
+         disks, or free space with `raftmq delay cancel` or `raftmq transaction`"
     )]
     WaitingBytes(&'static str, u8),
     /// Too many commits and rollbacks of transactions are waiting to be written to the log.
@@ -202,8 +201,8 @@ pub enum ChildError {
     )]
     TooManyChildren(usize),
     #[error(
-        "cannot create another lite topic or light queue: the names of all lite topics and light queues \
-         may have at most {0} bytes in total. Set lite.topic.expiration, or delete light queues"
+        "cannot create another lite topic or light queue: the names of all lite topics and light queues may \
+         total at most {0} bytes. Set lite.topic.expiration, or delete light queues"
     )]
     NameBytes(usize),
     #[error(
@@ -291,9 +290,8 @@ pub enum Error {
     TopicNotReadable(String),
     /// The next message of a light queue is from a topic that a rule denies to the reader.
     #[error(
-        "cannot read the light queue: its next message is from the topic {0}, and a rule denies this user \
-         the permission `Sub` (subscribe) on `Topic:{0}`. Remove that rule, or move the consumer group's \
-         offset past the message"
+        "cannot read the light queue: a rule denies this user `Sub` on `Topic:{0}`, the next message's \
+         topic. Remove that rule, or move the consumer group's offset past the message"
     )]
     TopicDenied(String),
     /// The group's `consumeBroadcastEnable` is off.

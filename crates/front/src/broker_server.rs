@@ -187,9 +187,8 @@ pub fn vip_address(clients: SocketAddr) -> anyhow::Result<SocketAddr> {
     match clients.port().checked_sub(VIP_PORT_DISTANCE) {
         Some(port @ 1..) => Ok(SocketAddr::new(clients.ip(), port)),
         _ => anyhow::bail!(
-            "cannot open the VIP port (a second port for clients) for the address {clients}, because the \
-             client port is too low. The number of the VIP port is the client port minus \
-             {VIP_PORT_DISTANCE}, so choose a higher client port"
+            "cannot open the VIP port for {clients}, because it is the client port minus \
+             {VIP_PORT_DISTANCE} and the client port is too low: choose a higher one"
         ),
     }
 }

@@ -114,9 +114,8 @@ impl<'a> Migration<'a> {
             let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, self.group_id(broker)).await else { continue };
             anyhow::ensure!(
                 found.as_ref() == Some(id) || self.options.waived.contains("group-id"),
-                "{} was written for another broker group with the name {broker}: connect to the \
-                     cluster of that broker group. If the broker group was restored from a backup, add \
-                     --waive group-id instead",
+                "{} was written for another broker group with the name {broker}: connect to that group's \
+                 cluster. If the group was restored from a backup, add --waive group-id instead",
                 self.options.record.display()
             );
         }

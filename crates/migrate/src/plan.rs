@@ -69,10 +69,8 @@ impl Migration<'_> {
         match &groups[..] {
             [group] => Ok(group.clone()),
             [] => bail!(
-                "cannot find a RaftMQ broker group as the destination of the migration. Start a broker \
-                 group whose --namesrv lists the name servers of the old brokers, and give it a \
-                 --broker-name that no old broker has. If the destination is already running, name it with \
-                 --to"
+                "cannot find a destination RaftMQ broker group. Name one with --to, or start one with the \
+                 old name servers in --namesrv and a --broker-name that no old broker has"
             ),
             _ => bail!(
                 "cannot tell which broker group to move to, because there are several RaftMQ broker \
@@ -150,8 +148,9 @@ impl Migration<'_> {
                     || self.route(addr, broker).await?.iter().any(|queues| queues.broker_name == *broker);
                 if !has_leader || !has_topics {
                     findings.refuse(format!(
-                        "the leader of {broker} does not register at the name server {addr}: give every node of {broker} \
-                         all name servers in `namesrv`, or try again if {broker} is electing a leader"
+                        "the leader of {broker} does not register at the name server {addr}: give every \
+                         node of {broker} all name servers in `namesrv`, or try again if an election is \
+                         running"
                     ));
                 }
             }

@@ -486,9 +486,8 @@ impl Migration<'_> {
             );
         } else if pending.is_of_raftmq && pending.unlisted > 0 {
             findings.wait(format!(
-                "{broker} has {} delayed messages that cannot be carried over. Either they are \
-                     unreadable or too large, or the broker runs RaftMQ 0.3.0 or earlier; `raftmq delay \
-                     list` shows these messages",
+                "{broker} has {} delayed messages that cannot be carried over. They are unreadable or too \
+                 large, or the broker runs RaftMQ 0.3.0 or earlier; `raftmq delay list` shows them",
                 pending.unlisted
             ));
         } else if self.lists_messages() && pending.unlisted > 0 {

@@ -75,10 +75,9 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCOVERED_MEMBERS_MAX: usize = 32;
 
 /// The advice for a directory that has stopped for good.
-const RETIRED_REMEDY: &str = "Keep this directory, because it may have the only copy of some messages. Move it aside and start the \
-     node again, so that the node can join that broker group. docs/operate/recovery.md shows how to read \
-     these messages, and how to go on with this directory instead. If the directory contains a folder \
-     groups/, leave that folder at its present path, because it holds the data of other broker groups";
+const RETIRED_REMEDY: &str = "Keep this directory: it may have the only copy of some messages. To join that \
+    broker group, move it aside and restart, but leave groups/ (other groups' data) at its present path. To \
+    read or keep using it, see docs/operate/recovery.md";
 
 /// The reason why a directory has changed its Raft id.
 #[derive(Debug)]
@@ -227,9 +226,9 @@ impl GroupDiscovery {
             && self.leads_group_with_own_node(theirs).await;
         if has_own_node {
             return Some(format!(
-                "the name {name} belongs to the broker group {group}, in which node {} leads and node {} is \
-                 a member. This directory belongs to the broker group {own}, which was bootstrapped \
-                 separately under the same name, and no longer serves. {RETIRED_REMEDY}",
+                "the name {name} belongs to the broker group {group} (leader: node {}, member: node {}). \
+                 This directory belongs to the broker group {own}, bootstrapped separately, and no longer \
+                 serves. {RETIRED_REMEDY}",
                 theirs.node(),
                 self.peer_registry.node_id()
             ));
@@ -447,9 +446,8 @@ impl GroupDiscovery {
             found.holders.first().map(|holder| (holder.group, format!("the broker at {}", holder.client)));
         if let Some((group, source)) = foreign_group.or(registered_group) {
             return Some(format!(
-                "the name {name} belongs to a broker group already, {group}, according to {source}. Run \
-                 `raftmq member add {node}` on a member of that broker group to add this node, or choose \
-                 another name for a new broker group"
+                "the name {name} belongs to a broker group already, {group}, according to {source}. To join \
+                 it, run `raftmq member add {node}` on one of its members; otherwise choose another name"
             ));
         }
         let failures = (!found.failures.is_empty()).then(|| found.failures.join("; "));

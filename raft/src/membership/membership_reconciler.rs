@@ -281,9 +281,8 @@ impl ReconcileInputs<'_> {
             not_member_reason(self.desired_roles, node)
         } else if let Some(alive) = present_ids.iter().find(|id| (self.silence)(**id) < MEMBER_TIMEOUT) {
             format!(
-                "node {node} has answered with another directory at {} within the last {} s, and this \
-                 directory is at {address}: either the other process has just stopped, or two nodes have \
-                 the same id",
+                "node {node} answered with another directory at {} within the last {} s, and this one is at \
+                 {address}: either that process just stopped, or two nodes share an id",
                 (self.address_of)(*alive).unwrap_or_else(|| "an unknown address".to_owned()),
                 MEMBER_TIMEOUT.as_secs()
             )

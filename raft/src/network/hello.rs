@@ -71,8 +71,8 @@ impl Hello {
         let theirs = (&other.cluster, &other.broker_name, other.segment_bytes);
         if ours != theirs {
             return Some(format!(
-                "the nodes' settings differ: node {} has cluster {}, broker group {} and segments of {} \
-                 bytes, but this node {} has cluster {}, broker group {} and segments of {} bytes",
+                "the nodes' settings differ: node {} has cluster {}, broker group {} and {}-byte segments, \
+                 but this node {} has cluster {}, broker group {} and {}-byte segments",
                 other.node(),
                 theirs.0,
                 theirs.1,
@@ -460,8 +460,8 @@ impl PeerRegistry {
     /// Records that a directory is a copy of one that still answers at `address`.
     pub(crate) fn record_copy(&self, copy: &Hello, original: &Hello, address: &str) {
         let reason = format!(
-            "the directory of node {} at {} is a copy of the one that runs at {address}: stop one of the \
-             two nodes, or start this node with an empty directory and its own node id",
+            "the directory of node {} at {} is a copy of the one running at {address}: stop either node, or \
+             start this node with an empty directory and another id",
             original.node(),
             copy.raft
         );

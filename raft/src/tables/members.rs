@@ -121,8 +121,8 @@ pub(crate) fn too_old_reason(
     (max_feature_level < level).then(|| {
         format!(
             "the release on node {node_id} is too old: it reads changes up to feature level \
-             {max_feature_level}, and the broker group is at level {level}; install the release that the \
-             other members run"
+             {max_feature_level}, and the broker group is at level {level}; install the other members' \
+             release"
         )
     })
 }

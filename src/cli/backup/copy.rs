@@ -95,9 +95,8 @@ fn refuse_verb(place: &str, world: &World) -> Result<(), Problem> {
         return Ok(());
     }
     Err(ProblemKind::Invalid.with(format!(
-        "`raftmq backup` has no subcommands, so it would treat {place} as a directory and begin a new \
-         backup there. To examine a backup, run `raftmq log verify --backup PLACE`. If you do want to back \
-         up into that directory, write ./{place}"
+        "`raftmq backup` has no subcommands, so {place} would become a new backup directory. If you want \
+         that, write ./{place}; to examine a backup, run `raftmq log verify --backup PLACE`"
     )))
 }
 
@@ -231,9 +230,9 @@ async fn back_up(
         manifest.parts.last().map(|last| format!(", up to entry {}", last.last_entry)).unwrap_or_default();
     ensure!(
         has_leader,
-        "no leader has answered, so the backup may lack acknowledged messages. Check that {} reaches its broker group, and that \
-         this host reaches the admin APIs of the voters. If you connect through a mapped port, give the leader's address. The \
-         rest is saved: {size}{last}",
+        "no leader has answered, so the backup may lack acknowledged messages. Check that {} reaches its \
+         group and this host reaches the voters' admin APIs; through a mapped port, give the leader's \
+         address. The rest is saved: {size}{last}",
         client.addr
     );
     print_line(format_args!("{name}: the backup in {} is complete: {size}{last}", location.name()))?;
@@ -263,9 +262,8 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
     let complete = Manifest::read(location, COMPLETE_FILE).await?;
     if let Some(other) = complete.as_ref().filter(|complete| complete.group_id != group_id) {
         bail!(
-            "{} has a backup of the broker group with the id {}, but the broker group that you are \
-             backing up has the id {group_id}. A restored or recovered broker group gets a new id and \
-             needs a new backup, so choose another location",
+            "{} has a backup of the broker group {}, but this group has the id {group_id}: choose another \
+             location. A restored or recovered group gets a new id",
             location.name(),
             other.group_id
         );
@@ -280,7 +278,7 @@ async fn usable_backup(location: &Location, log: &CommitLogView) -> anyhow::Resu
     if let Some(frozen) = first_frozen(location, &parts).await? {
         print_line(format_args!(
             "{}: {} is in a storage class without instant reads, so the backup is written again from that \
-             file onward. To avoid this, exclude the backup from the bucket's lifecycle rules",
+             file onward. Exclude the backup from the bucket's lifecycle rules",
             log.broker_name,
             location.name_of(&parts[frozen].file_name())
         ))?;

@@ -173,9 +173,8 @@ async fn check_old_group_is_gone(manifest: &Manifest, world: &World) -> anyhow::
     match manifest.nodes.iter().zip(answers).find(|(_, answers)| *answers) {
         Some(((node, address), _)) => bail!(
             "cannot restore the backup, because node {node} of the old group answers at {address}, or a \
-             node from an earlier restore answers there. Stop that node permanently. If the node still has \
-             its data, `raftmq recover` loses fewer messages than a backup. To read the backup while the \
-             old broker group is running, add --as-copy"
+             previously restored node does. Stop it permanently, or add --as-copy to read the backup. If it \
+             still has its data, `raftmq recover` loses fewer messages"
         ),
         None => Ok(()),
     }

@@ -267,10 +267,8 @@ impl Target {
         }
         ensure!(
             unchecked.is_empty(),
-            "cannot restore the topic, because {} has other messages than the backup. Either producers \
-             have sent new messages, delayed messages became due after the deletion, or messages have \
-             expired. Restore --into another topic, or add --append to store the backup's messages after \
-             the existing messages",
+            "cannot restore the topic: {} has other messages than the backup, because some were sent, \
+             became due or expired. Restore --into another topic, or --append after the existing messages",
             self.topic
         );
         Ok(counts)

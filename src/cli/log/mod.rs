@@ -22,15 +22,16 @@ use archived::ArchivedArgs;
 use print::{EntriesArgs, MessagesArgs};
 use verify::LogFacts;
 
-const DIRECTORY_REMEDY: &str = "If the broker group has other members, start this node: it replaces corrupt entries with the \
-    copies of the other members, and rebuilds corrupt small files. A node that is alone cannot repair its log. Restore a backup \
-    with `raftmq restore`. If you have no backup, save the readable messages with `raftmq log messages --json`.";
-const MEMBER_REMEDY: &str = "When the member reads a corrupt entry, it replaces the entry with another member's copy. The member \
-     also checks its whole log after each start. Restart the member, and verify again. If the broker group \
-     has no other member, restore a backup.";
+const DIRECTORY_REMEDY: &str = "If other members exist, start this node: it repairs corrupt entries and \
+    small files. Otherwise run `raftmq restore`, or, without a backup, save readable messages with `raftmq \
+    log messages --json`.";
+const MEMBER_REMEDY: &str = "Restart the member and verify again: it checks its whole log after starting, \
+    and replaces corrupt entries with another member's copies. If there is no other member, restore a \
+    backup.";
 const ARCHIVE_NOTE: &str = "This reads the local log. `raftmq log archived` reads the older messages.";
-const BACKUP_REMEDY: &str = "Keep this backup, because it may have messages that the broker group has deleted. Make a new backup \
-     in another location. `raftmq restore --before-entry` restores up to the first corrupt entry.";
+const BACKUP_REMEDY: &str = "Keep this backup, because it may have messages that the broker group has \
+    deleted. Make a new backup elsewhere. `raftmq restore --before-entry` restores up to the first corrupt \
+    entry.";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArgs {

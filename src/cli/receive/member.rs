@@ -81,9 +81,8 @@ impl<'a> GroupReader<'a> {
             if assigned.is_empty() {
                 ensure!(
                     joined_at.elapsed() < ASSIGNMENT_TIMEOUT,
-                    "consumer group {} assigned no queue of {} to this member. Either other consumers have \
-                     all the queues, or the brokers are not allowed to create the consumer group. Leave \
-                     out --group to read all messages",
+                    "consumer group {} assigned no queue of {} to this member: other consumers have them \
+                     all, or the brokers may not create the group. Omit --group to read all messages",
                     self.group,
                     self.topic
                 );

@@ -198,9 +198,9 @@ fn parse_settings<'a>(path: &Path, text: &'a str) -> Result<BTreeMap<&'a str, &'
     let format = found.get("format").and_then(|format| format.parse::<u64>().ok());
     if format != Some(FORMAT_VERSION) {
         return Err(StoreError::Illegal(format!(
-            "{} is from a data directory of format {}, but this release reads format {FORMAT_VERSION}: \
-             start the release that created the directory, and move its topics to a new broker group with \
-             `raftmq migrate` (docs/start/migration.md)",
+            "{} has format {}, but this release reads format {FORMAT_VERSION}: start the release that \
+             created the directory, and move its topics to a new broker group with `raftmq migrate` \
+             (docs/start/migration.md)",
             path.display(),
             found.get("format").unwrap_or(&"nothing")
         )));

@@ -340,9 +340,8 @@ impl CommitLog {
         let placement = self.place_frame(&writer.tail, frame.len());
         if header.physical_offset != placement.start || header.chain != placement.chain {
             return Err(StoreError::Divergence(format!(
-                "entry {} of term {} stands at physical offset {} behind checksum {:08x} in the leader's \
-                 log; here it would stand at {} behind {:08x}. So the broker group's log has forked. \
-                 {FORK_ADVICE}",
+                "the broker group's log has forked: entry {} of term {} stands at physical offset {} behind \
+                 checksum {:08x} in the leader's log, but here at {} behind {:08x}. {FORK_ADVICE}",
                 id.index, id.term, header.physical_offset, header.chain, placement.start, placement.chain
             )));
         }

@@ -65,9 +65,8 @@ pub(crate) fn election_reserve_bytes(allocation_unit: u64) -> u64 {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(test, derive(Default))]
 #[error(
-    "only {free} bytes are free for {}, on a disk of {all} bytes. The reserve takes {reserve} bytes, and \
-     queues and pending messages need {unwritten} bytes. The log has {preallocated} bytes \
-     preallocated{}{}",
+    "only {free} bytes are free for {}, on a disk of {all} bytes. The reserve takes {reserve}, and queues \
+     and pending messages need {unwritten}. The log has {preallocated} bytes preallocated{}{}",
     dir.display(),
     if *is_refused { "; the disk has refused more space, because of a quota or of other programs" } else { "" },
     inodes.map(|inodes| format!("; {inodes}")).unwrap_or_default()

@@ -245,8 +245,8 @@ pub(super) async fn check_deletion(
     }
     if state.groups.has(base) && family.is_some() {
         return refusal(format!(
-            "cannot delete the lane yet, because {base} or one of its other lanes has not consumed the \
-             messages from before the end of the lane {name}: try again when they have caught up"
+            "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
+             messages from before this lane's end: try again when they have caught up"
         ));
     }
     Ok(())

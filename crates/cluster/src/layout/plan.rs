@@ -190,9 +190,9 @@ impl Survey {
 /// Refuses a change that needs the leader of a broker group.
 pub(crate) fn no_leader(broker: &str) -> Problem {
     ProblemKind::Unavailable.with(format!(
-        "no leader of {broker} answers: start the nodes that are down. If a majority of the broker \
-         group's nodes is permanently lost, see docs/operate/recovery.md, or abandon the broker group and \
-         its messages with `raftmq cluster retire-broker {broker} --force`"
+        "no leader of {broker} answers: start its stopped nodes. If a majority is permanently lost, see \
+         docs/operate/recovery.md, or abandon the group and its messages with `raftmq cluster retire-broker \
+         {broker} --force`"
     ))
 }
 
@@ -250,9 +250,8 @@ impl Planner<'_> {
         for placed in 0..replicas {
             self.balance.add_replica(broker).ok_or_else(|| {
                 refused(format!(
-                    "{broker} needs {}, but {placed} can take a replica. A node can take a replica if it is \
-                     up, is not a learner, uses the cluster's archive, and has a free port in its setting \
-                     group_ports. Add nodes, or ask for fewer replicas",
+                    "{broker} needs {}, but {placed} can take a replica. Ask for fewer replicas, or add \
+                     running nodes (not learners) with the cluster's archive and a free port in group_ports",
                     counted(replicas.into(), "node")
                 ))
             })?;

@@ -122,8 +122,7 @@ impl Home<'_> {
         } else if is_resize && shapes.0.values().any(|shape| shape.topic.has_priorities()) {
             return Err(ProblemKind::Refused.with(format!(
                 "this command cannot resize {topic}, because it is a priority topic, which has one queue \
-                 for each priority. For a priority topic, change the number of queues with `raftmq topic \
-                 change --queues` instead"
+                 for each priority: use `raftmq topic change --queues` instead"
             )));
         }
         let all = reshape.clone();

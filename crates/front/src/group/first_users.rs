@@ -32,7 +32,7 @@ impl FirstUsers {
         match &found.name_server_with_users {
             Some(address) => Self::Unknown(format!(
                 "the name server {address} knows that this cluster has users, but no broker group that \
-                 stores the users is running (if those broker groups are gone for good, restart that name \
+                 stores the users is running (if those groups are permanently lost, restart that name \
                  server)"
             )),
             None => Self::OfFile,

@@ -49,8 +49,8 @@ pub enum UserChangeError {
     #[error("this broker has no key to encrypt secrets with: set acl_key_file on all members")]
     NoKey,
     #[error(
-        "this broker group cannot change users yet, because it must first copy the users of its cluster. \
-         It has not been able to copy them, because {0}: start the nodes and name servers that are down"
+        "this broker group cannot change users yet. It must first copy the users of its cluster, which \
+         failed because {0}: start the nodes and name servers that are down"
     )]
     UsersUnknown(String),
     #[error(
@@ -59,15 +59,13 @@ pub enum UserChangeError {
     )]
     NoSource(String),
     #[error(
-        "cannot copy the users: {from} has no enabled super user (a user with the role `own`), so {to} \
-         would have no super user afterwards. Copy from another broker group, or first run `raftmq user \
-         add NAME --role own --broker {from}`"
+        "cannot copy the users: {to} would have no super user, because {from} has none enabled. Choose \
+         another source, or first run `raftmq user add NAME --role own --broker {from}`"
     )]
     LastSuperUser { from: String, to: String },
     #[error(
-        "cannot make this change, because {0} is the last enabled super user, so nobody could log in to \
-         manage users afterwards: first give another user the role `own`, or add --force to `raftmq user \
-         remove` or `raftmq user set`"
+        "{0} is the last enabled super user, so nobody could manage users afterwards: give another user the \
+         role `own`, or add --force to `raftmq user remove` or `raftmq user set`"
     )]
     Lockout(String),
     #[error(
@@ -553,8 +551,8 @@ fn warn_of_missing_users(copied: &Directory, found: &UsersByGroup) {
             event = "no-users",
             users = copied.users().len(),
             left_out = left_out.len(),
-            "this new broker group has left out the users on which the other broker groups disagree: choose the \
-             broker group whose users are right, and run `raftmq user copy --from NAME`"
+            "this new broker group has left out the users on which the other broker groups disagree: choose \
+             the group whose users are right, and run `raftmq user copy --from NAME`"
         );
     } else if copied.users().next().is_none() {
         tracing::warn!(

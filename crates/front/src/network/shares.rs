@@ -130,7 +130,7 @@ impl Shares {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this user or address has used up its share of {budget}, so try again later. With this request, it \
-     would hold {held}, and all clients together would use {used} of {limit}"
+     would hold {held}, and all clients together {used} of {limit}"
 )]
 pub(crate) struct ShareExceeded {
     budget: &'static str,

@@ -139,9 +139,8 @@ impl OtherProtocolLog {
             tracing::warn!(
                 event = "client-refused",
                 client = %peer,
-                "a client tries to use TLS, which is off on this node: set tls_cert_file, or switch TLS off \
-                 in the client. A gRPC client needs the HTTP ports of the nodes, by default 8081, and not \
-                 those of name servers"
+                "a client tries TLS, which is off on this node: set tls_cert_file, or disable the client's \
+                 TLS. gRPC clients need the nodes' HTTP ports (default 8081), not name server ports"
             );
         }
     }

@@ -46,8 +46,7 @@ impl<'a> Destination<'a> {
             Some(lite) => {
                 return Err(Error::ChangeRejected(format!(
                     "cannot resend this dead letter, because the consumer group reads only lite topics of \
-                     {}, and the dead letter did not come from one of them: send the message again with \
-                     `raftmq message send`",
+                     {}, and the message came from elsewhere: send it again with `raftmq message send`",
                     lite.parent
                 )));
             }
@@ -89,8 +88,8 @@ fn light_queue_read_by<'a>(
     }
     match queues.into_iter().find(|name| reads(name)) {
         None if !reads(origin_topic(dead_letter)) => Err(Error::ChangeRejected(
-            "cannot tell where to resend this dead letter, because the consumer group has no offset in \
-             the dead letter's topic or light queues: start one of its consumers, and try again"
+            "cannot tell where to resend this dead letter, because the consumer group has no offset in the \
+             dead letter's topic or light queues: start a consumer, and try again"
                 .to_owned(),
         )),
         found => Ok(found),
