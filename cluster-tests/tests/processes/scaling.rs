@@ -407,10 +407,7 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     assert_eq!(listed("settings list --search retention_hours --changed", "value"), [json!(["720", both])]);
     assert_eq!(listed("topic list", "name"), [json!(["Changed", both]), json!(["New", both])]);
     assert_eq!(cluster.json(4, "topic show Changed")["configs"][1]["ordered"], true);
-    assert!(
-        overview.contains("broker-b has its own values, which differ from the cluster's values: max_topics."),
-        "{overview}"
-    );
+    assert!(overview.contains("broker-b overrides these settings of the cluster: max_topics."), "{overview}");
 }
 
 /// A cluster whose broker group `broker-b` has got the users alice and bob, and has then lost its only node 4.

@@ -118,13 +118,14 @@ pub(super) fn print_facts(value: &impl Row) -> io::Result<()> {
 }
 
 pub(super) fn print_findings(findings: &[Finding]) -> io::Result<()> {
-    findings.iter().try_for_each(|Finding { severity, text, remedy, .. }| {
+    findings.iter().try_for_each(|Finding { name, severity, text, remedy, .. }| {
         let label = match (has_colour(), severity) {
             (true, Severity::Critical) => format!("\x1b[1;31m{}\x1b[0m", name_of(severity)),
             (true, Severity::Warning) => format!("\x1b[1;33m{}\x1b[0m", name_of(severity)),
             _ => name_of(severity),
         };
-        print_line(format_args!("\n{label}: {}\n  {}", one_line(text), one_line(remedy)))
+        let name = if name.is_empty() { String::new() } else { format!(" [{}]", one_line(name)) };
+        print_line(format_args!("\n{label}: {}\n  {}{name}", one_line(text), one_line(remedy)))
     })
 }
 

@@ -75,9 +75,9 @@ fn every_operation_answers_as_the_description_says() {
     let overview = overviews.find(|overview| overview["warnings"].is_null()).unwrap();
     assert_eq!(column(&overview["brokers"], "name"), json!(["broker-a", "broker-b"]));
     assert!(
-        overview["findings"].to_string().contains(
-            "Consumer group mail: The consumers of this consumer group have different subscriptions"
-        ),
+        overview["findings"]
+            .to_string()
+            .contains("Consumer group mail has consumers with different subscriptions"),
         "{overview}"
     );
     assert_eq!(call("GET /brokers", none(), 200)["items"][1]["members"].as_array().unwrap().len(), 3);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::text::counted;
 use raftmq_api::tr;
-use raftmq_api::{Finding, Severity};
+use raftmq_api::{Finding, FindingName, Severity};
 use raftmq_raft::{DesiredRole, FeatureLevel, GroupStatus};
 use serde::{Deserialize, Serialize};
 
@@ -134,7 +134,7 @@ impl Layout {
             });
             let finding = |text| Finding {
                 broker: Some(broker.clone()),
-                ..Finding::new(Severity::Warning, text, &remedy)
+                ..Finding::new(FindingName::ReplicasMissing, Severity::Warning, text, &remedy)
             };
             findings.extend(voters.into_iter().chain(learners).map(finding));
         }

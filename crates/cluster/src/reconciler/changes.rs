@@ -2,7 +2,9 @@
 //! are then asked to reconcile at once, so that the operator learns their results.
 
 use futures_util::future::join_all;
-use raftmq_api::{Finding, LayoutPlan, Problem, ProblemKind, Request, RetireBroker, Severity, tr};
+use raftmq_api::{
+    Finding, FindingName, LayoutPlan, Problem, ProblemKind, Request, RetireBroker, Severity, tr,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -187,7 +189,10 @@ pub async fn behind_findings(fan_out: &FanOut<'_>, with_leader: &[&str]) -> Resu
     let finding = |broker: String| {
         let text = tr!("layout-has-missed-changes-of-users", broker);
         let remedy = tr!("layout-start-its-nodes-it-gets");
-        Finding { broker: Some(broker), ..Finding::new(Severity::Warning, text, remedy) }
+        Finding {
+            broker: Some(broker),
+            ..Finding::new(FindingName::ChangesMissed, Severity::Warning, text, remedy)
+        }
     };
     Ok(behind.into_iter().map(finding).collect())
 }

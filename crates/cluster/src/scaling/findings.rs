@@ -1,7 +1,7 @@
 //! The findings that no broker group can report: about nodes without a member, and about the running change.
 
 use futures_util::future::join_all;
-use raftmq_api::{Broker, Finding, MemberState, Severity, tr};
+use raftmq_api::{Broker, Finding, FindingName, MemberState, Severity, tr};
 
 use super::home::answers;
 use crate::layout::Layout;
@@ -22,9 +22,10 @@ pub async fn layout_findings(own: &Node, brokers: &[Broker]) -> Vec<Finding> {
     }
     let of_node = |node: u64| {
         Finding::new(
+            FindingName::NodeDown,
             Severity::Warning,
-            tr!("finding-idle-node-down", node),
-            tr!("finding-idle-node-down-remedy", node),
+            tr!("finding-node-down", node),
+            tr!("finding-node-down-remedy", node),
         )
     };
     let silent: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
@@ -39,8 +40,9 @@ fn of_change(layout: &Layout, lacks_node: bool, now_ms: i64) -> Option<Finding> 
         .filter(|change| lacks_node || now_ms.cast_unsigned() > change.id + LONG_CHANGE_MS)?;
     let reason = change.steps.iter().find_map(|step| step.waits_for.as_ref())?;
     Some(Finding::new(
+        FindingName::ChangeWaiting,
         Severity::Warning,
-        tr!("finding-change-waits", title = change.title, reason),
-        tr!("finding-change-waits-remedy"),
+        tr!("finding-change-waiting", title = change.title, reason),
+        tr!("finding-change-waiting-remedy"),
     ))
 }

@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::archive::Archive;
+use crate::finding_name::FindingName;
 use crate::messages::GetMessage;
+use crate::text::name_of;
 
 /// Show all broker groups with their members, the throughput, and the problems that need attention
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema, Args)]
@@ -98,6 +100,9 @@ pub struct Throughput {
 /// Something that needs attention.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct Finding {
+    /// The kind of the finding, such as `no-leader`; empty from an earlier release.
+    #[serde(default)]
+    pub name: String,
     pub severity: Severity,
     pub text: String,
     pub remedy: String,
@@ -131,8 +136,14 @@ impl Finding {
         Self { next_step: Some(step), ..self }
     }
 
-    pub fn new(severity: Severity, text: impl ToString, remedy: impl ToString) -> Self {
-        Self { severity, text: text.to_string(), remedy: remedy.to_string(), ..Self::default() }
+    pub fn new(name: FindingName, severity: Severity, text: impl ToString, remedy: impl ToString) -> Self {
+        Self {
+            name: name_of(&name),
+            severity,
+            text: text.to_string(),
+            remedy: remedy.to_string(),
+            ..Self::default()
+        }
     }
 }
 

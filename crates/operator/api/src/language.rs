@@ -94,8 +94,8 @@ impl Language {
     }
 }
 
-/// Returns the text with a key in the current language, as in `tr!("finding-node-is-down", node)` or
-/// `tr!("finding-node-is-down", node = member.node)`.
+/// Returns the text with a key in the current language, as in `tr!("finding-member-unreachable", node)` or
+/// `tr!("finding-member-unreachable", node = member.node)`.
 #[macro_export]
 macro_rules! tr {
     (@value $name:ident) => { $name };

@@ -10,6 +10,7 @@
 //! | `cluster`, `events`, `topics`, `messages`, `groups`, `leases`, `pending`, `clients`, `settings`, `users` | parameters and results |
 //! | `lite_topics`, `archive` | the same for lite topics and light queues, and for the archive |
 //! | `layout` | the same for the nodes and the places of the broker groups |
+//! | `finding_name` | the names of findings |
 //! | `timeline` | the messages of one timeline |
 //! | `effects` | the sentence that says what an action does |
 //! | `fields` | conversions between operations and paths, query strings and forms |
@@ -25,6 +26,7 @@ mod cluster;
 mod effects;
 mod events;
 mod fields;
+mod finding_name;
 mod groups;
 mod interventions;
 pub mod language;
@@ -53,6 +55,7 @@ pub use clients::*;
 pub use cluster::*;
 pub use events::*;
 pub use fields::{HttpRequest, percent_encoded};
+pub use finding_name::FindingName;
 pub use groups::*;
 pub use interventions::*;
 pub use layout::*;

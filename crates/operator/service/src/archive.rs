@@ -7,7 +7,7 @@ use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::text::format_bytes;
 use raftmq_api::time::format_duration;
 use raftmq_api::tr;
-use raftmq_api::{Archive, Broker, Finding, Problem, ProblemKind};
+use raftmq_api::{Archive, Broker, Finding, FindingName, Problem, ProblemKind};
 use raftmq_cluster::call::MemberReport;
 
 /// Uploads are behind if a segment of this age still waits.
@@ -19,28 +19,39 @@ pub(crate) fn findings(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Fi
     let leader = reports.iter().find(|report| broker.leader == Some(report.node));
     let mut found = Vec::new();
     if let Some(count @ 1..) = leader.map(|leader| leader.archive_settings.capped_topics) {
-        let text = tr!("finding-without-archive-of-its-topics", count);
-        let remedy = tr!("finding-start-its-nodes-with-archive");
-        found.push(Finding::new(Warning, text, remedy));
+        let text = tr!("finding-archive-missing-topics", count);
+        let remedy = tr!("finding-archive-missing-topics-remedy");
+        found.push(Finding::new(FindingName::ArchiveMissing, Warning, text, remedy));
     }
     if archives().next().is_none() {
-        let text = tr!("finding-its-local-retention-has-no");
-        let remedy = tr!("finding-start-its-nodes-with-archive-or");
+        let text = tr!("finding-archive-missing-local-retention");
+        let remedy = tr!("finding-archive-missing-local-retention-remedy");
         let has_limits = leader.is_some_and(|leader| leader.archive_settings.has_local_limits);
-        found.extend(has_limits.then(|| Finding::new(Warning, text, remedy)));
+        found.extend(has_limits.then(|| Finding::new(FindingName::ArchiveMissing, Warning, text, remedy)));
         return found;
     }
-    found.extend(leader.and_then(|leader| of_unusable_archive(leader)));
-    found.extend(reports.iter().filter_map(|report| of_member(report)));
+    found.extend(leader.and_then(|leader| of_unusable_archive(leader).or_else(|| of_member(leader))));
+    let followers = reports.iter().filter(|report| broker.leader != Some(report.node));
+    found.extend(followers.filter_map(|report| of_member(report)));
     found.extend(leader.and_then(|leader| of_unconfirmed_segments(broker, leader, reports)));
     let damages: BTreeSet<_> = archives().flat_map(|archive| &archive.cache.damages).collect();
     for damage in damages.iter().take(NAMED_DAMAGES_MAX) {
-        let remedy = tr!("finding-consumers-wait-at-its-messages");
-        found.push(Finding::new(Critical, tr!("finding-archive-is-damaged", damage), remedy));
+        let remedy = tr!("finding-archive-damaged-remedy");
+        found.push(Finding::new(
+            FindingName::ArchiveDamaged,
+            Critical,
+            tr!("finding-archive-damaged", damage),
+            remedy,
+        ));
     }
     if damages.len() > NAMED_DAMAGES_MAX {
-        let text = tr!("finding-more-objects-of-archive-are");
-        found.push(Finding::new(Critical, text, tr!("finding-list-them-with-raftmq-archive")));
+        let text = tr!("finding-archive-damaged-more");
+        found.push(Finding::new(
+            FindingName::ArchiveDamaged,
+            Critical,
+            text,
+            tr!("finding-archive-damaged-more-remedy"),
+        ));
     }
     found.extend(leader.into_iter().flat_map(|leader| of_leader(leader)));
     found
@@ -52,7 +63,7 @@ pub(crate) fn check_take_over(archives: &[Archive]) -> Result<(), Problem> {
     let Some(leader) = archives.first().filter(|leader| leader.is_failing()) else { return Ok(()) };
     let Some(other) = archives.iter().find(|archive| !archive.is_failing()) else { return Ok(()) };
     Err(ProblemKind::Refused.with(tr!(
-        "finding-node-of-cannot-use-archive",
+        "finding-archive-failing-take-over",
         node = leader.node,
         broker = leader.broker,
         other_node = other.node
@@ -62,24 +73,33 @@ pub(crate) fn check_take_over(archives: &[Archive]) -> Result<(), Problem> {
 fn of_member(report: &MemberReport) -> Option<Finding> {
     let node = report.node;
     let Some(archive) = report.archive.as_ref().filter(|archive| archive.location.is_some()) else {
-        let text = tr!("finding-node-runs-without-archive-so", node);
-        return Some(Finding::new(Warning, text, tr!("finding-start-every-member-with-same")));
+        let text = tr!("finding-archive-failing-unset", node);
+        return Some(Finding::new(
+            FindingName::ArchiveFailing,
+            Warning,
+            text,
+            tr!("finding-archive-failing-unset-remedy"),
+        ));
     };
-    let text = tr!("finding-node-cannot-use-archive", node, problems = archive.problems.first()?);
-    let remedy = tr!("finding-remove-cause-that-is-named");
-    Some(Finding::new(Warning, text, remedy))
+    let text = tr!("finding-archive-failing", node, problems = archive.problems.first()?);
+    let remedy = tr!("finding-archive-failing-remedy");
+    Some(Finding::new(FindingName::ArchiveFailing, Warning, text, remedy))
 }
 
-/// The finding of [`of_member`] names the cause, and this one the effect on the whole broker group.
+/// Extends the finding of [`of_member`], which names the cause, by the effect on the whole broker group.
 fn of_unusable_archive(leader: &MemberReport) -> Option<Finding> {
     let archive = leader.archive.as_ref().filter(|archive| archive.usable == Some(false))?;
     // This is how an operator stops using an archive.
     if archive.location.is_none() && leader.archive_settings.deletes_unarchived {
         return None;
     }
-    let text = tr!("finding-its-leader-cannot-use-archive");
-    let remedy = tr!("finding-if-another-member-can-use");
-    Some(Finding::new(Critical, text, remedy))
+    let text = tr!("finding-archive-failing-leader");
+    let remedy = tr!("finding-archive-failing-leader-remedy");
+    let (text, remedy) = match of_member(leader) {
+        Some(cause) => (cause.text, format!("{} {text} {remedy}", cause.remedy)),
+        None => (text, remedy),
+    };
+    Some(Finding::new(FindingName::ArchiveFailing, Critical, text, remedy))
 }
 
 /// Every segment waits a moment for a second member, so the wait counts only if no voter can end it.
@@ -98,9 +118,9 @@ fn of_unconfirmed_segments(
     if reports.iter().any(can_confirm) {
         return None;
     }
-    let text = tr!("finding-no-second-member-has-found", size = format_bytes(bytes));
-    let remedy = tr!("finding-start-other-voters-with-same");
-    Some(Finding::new(Warning, text, remedy))
+    let text = tr!("finding-archive-unconfirmed", size = format_bytes(bytes));
+    let remedy = tr!("finding-archive-unconfirmed-remedy");
+    Some(Finding::new(FindingName::ArchiveUnconfirmed, Warning, text, remedy))
 }
 
 fn of_leader(leader: &MemberReport) -> Vec<Finding> {
@@ -110,22 +130,24 @@ fn of_leader(leader: &MemberReport) -> Vec<Finding> {
     let has_backlog = archive.lag_bytes > leader.archive_settings.segment_bytes;
     if let Some(lag_ms) = archive.lag_ms.filter(|ms| has_backlog && *ms >= LAG_MS_MIN) {
         let bytes = format_bytes(archive.lag_bytes);
-        let text = tr!("finding-archive-is-behind-with-to", time = format_duration(lag_ms), bytes);
-        let remedy = tr!("finding-if-this-does-not-shrink");
-        found.push(Finding::new(Warning, text, remedy));
+        let text = tr!("finding-archive-behind", time = format_duration(lag_ms), bytes);
+        let remedy = tr!("finding-archive-behind-remedy");
+        found.push(Finding::new(FindingName::ArchiveBehind, Warning, text, remedy));
     }
     if leader.archive_settings.deletes_unarchived {
         found.push(Finding::new(
+            FindingName::UnarchivedDeletion,
             Warning,
-            tr!("finding-messages-may-be-deleted-before"),
-            tr!("finding-unless-sends-matter-more-than"),
+            tr!("finding-unarchived-deletion"),
+            tr!("finding-unarchived-deletion-remedy"),
         ));
     }
     if !archive.predecessors.is_empty() && !leader.archive_settings.is_copy {
         found.push(Finding::new(
+            FindingName::ArchiveInherited,
             Info,
-            tr!("finding-objects-that-were-archived-before"),
-            tr!("finding-once-earlier-group-and-its"),
+            tr!("finding-archive-inherited"),
+            tr!("finding-archive-inherited-remedy"),
         ));
     }
     found
@@ -183,7 +205,7 @@ mod tests {
 
     #[test]
     fn archive_that_a_member_cannot_use_is_critical_only_on_the_leader() {
-        for (node, severities) in [(1, vec![Critical, Warning]), (2, vec![Warning])] {
+        for (node, severities) in [(1, vec![Critical]), (2, vec![Warning])] {
             let found = findings_after(|report| {
                 if report.node == node {
                     archive(report).usable = Some(false);

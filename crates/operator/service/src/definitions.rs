@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_api::tr;
-use raftmq_api::{Finding, Severity};
+use raftmq_api::{Finding, FindingName, Severity};
 use serde::{Deserialize, Serialize};
 
 /// A finding names at most this many things.
@@ -51,23 +51,26 @@ pub(crate) fn findings(of_brokers: &[(String, Definitions)]) -> Vec<Finding> {
             .filter(|topic| differs_where_both_have(&reference.topics, &other.topics, topic));
         let settings = listed(settings).map(|keys| {
             Finding::new(
+                FindingName::BrokerOverride,
                 Severity::Info,
-                tr!("finding-and-have-different-values-for", name, first, keys),
-                tr!("finding-unless-you-want-this-override"),
+                tr!("finding-broker-override-settings", name, first, keys),
+                tr!("finding-broker-override-settings-remedy"),
             )
         });
         let groups = listed(groups).map(|groups| {
             Finding::new(
+                FindingName::BrokerOverride,
                 Severity::Info,
-                tr!("finding-and-have-different-settings-for", name, first, groups),
-                tr!("finding-unless-you-want-this-override-run"),
+                tr!("finding-broker-override-groups", name, first, groups),
+                tr!("finding-broker-override-groups-remedy"),
             )
         });
         let topics = listed(topics).map(|topics| {
             Finding::new(
+                FindingName::BrokerOverride,
                 Severity::Info,
-                tr!("finding-and-have-different-attributes-or", name, first, topics),
-                tr!("finding-unless-you-want-this-override-run-raftmq"),
+                tr!("finding-broker-override-topics", name, first, topics),
+                tr!("finding-broker-override-topics-remedy"),
             )
         });
         let all = [settings, groups, topics].into_iter().flatten();
@@ -87,13 +90,13 @@ fn overridden_settings(
         differs_where_both_have(of_cluster, &own.settings, key)
             && all.iter().any(|(_, other)| differs_where_both_have(&other.settings, &own.settings, key))
     };
-    let text = tr!(
-        "finding-overrides-these-settings-of-cluster",
-        name,
-        names = listed(of_cluster.keys().filter(is_override))?
-    );
-    let remedy = tr!("finding-unless-you-want-this-override");
-    Some(Finding { broker: Some(name.to_owned()), ..Finding::new(Severity::Info, text, remedy) })
+    let text =
+        tr!("finding-broker-override-cluster", name, names = listed(of_cluster.keys().filter(is_override))?);
+    let remedy = tr!("finding-broker-override-settings-remedy");
+    Some(Finding {
+        broker: Some(name.to_owned()),
+        ..Finding::new(FindingName::BrokerOverride, Severity::Info, text, remedy)
+    })
 }
 
 fn differs_where_both_have(

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use raftmq_api::Severity::{Critical, Warning};
 use raftmq_api::text::format_bytes;
 use raftmq_api::tr;
-use raftmq_api::{Broker, Disk, Finding, Member};
+use raftmq_api::{Broker, Disk, Finding, FindingName, Member};
 use raftmq_broker::retain::retention::PAUSED_HOLD;
 
 const DISK_WARNING_PERCENT: u64 = 85;
@@ -51,14 +51,14 @@ impl<'a> DiskContent<'a> {
     fn describe(&self) -> String {
         let groups = self.groups.iter().take(NAMED_GROUPS_MAX);
         let groups: String = groups
-            .map(|(name, bytes)| tr!("finding-broker-group-takes", name, size = format_bytes(*bytes)))
+            .map(|(name, bytes)| tr!("finding-disk-full-usage-broker", name, size = format_bytes(*bytes)))
             .collect();
         let unnamed: u64 = self.groups.iter().skip(NAMED_GROUPS_MAX).map(|(_, bytes)| bytes).sum();
         let unnamed = match unnamed {
             0 => String::new(),
-            bytes => tr!("finding-further-broker-groups-take", size = format_bytes(bytes)),
+            bytes => tr!("finding-disk-full-usage-rest", size = format_bytes(bytes)),
         };
-        tr!("finding-other-files-take", groups, unnamed, size = format_bytes(self.other_bytes))
+        tr!("finding-disk-full-usage", groups, unnamed, size = format_bytes(self.other_bytes))
     }
 }
 
@@ -69,38 +69,33 @@ pub(crate) fn finding(member: &Member, hold: Option<&str>, brokers: &[&Broker]) 
     let disk =
         member.disk.as_ref().filter(|disk| disk.is_full || disk.used_percent() >= DISK_WARNING_PERCENT)?;
     if disk.lacks_inodes {
-        let text = tr!("finding-disk-of-node-is-full", node);
-        let remedy = tr!("finding-delete-topics-or-other-files");
-        return Some(Finding::new(Critical, text, remedy));
+        let text = tr!("finding-disk-full-inodes", node);
+        let remedy = tr!("finding-disk-full-inodes-remedy");
+        return Some(Finding::new(FindingName::DiskFull, Critical, text, remedy));
     }
     let content = DiskContent::of(node, disk, brokers);
     let remedy = match &member.archive {
         _ if content.is_mostly_other_files() => {
-            tr!("finding-delete-or-move-other-files")
+            tr!("finding-disk-full-foreign-files-remedy")
         }
         _ if hold == Some(PAUSED_HOLD) => {
-            tr!("finding-free-or-add-disk-space")
+            tr!("finding-disk-full-expiry-paused-remedy")
         }
         Some(archive) if archive.lag_bytes > 0 => {
-            tr!("finding-free-or-add-disk-space-and")
+            tr!("finding-disk-full-archive-behind-remedy")
         }
-        Some(_) => tr!("finding-free-or-add-disk-space-or"),
+        Some(_) => tr!("finding-disk-full-archived-remedy"),
         None if disk.is_full && content.is_below_early_deletion() => {
-            tr!("finding-segments-or-reserve-are-too")
+            tr!("finding-disk-full-small-remedy")
         }
-        None => tr!("finding-free-or-add-disk-space-or-shorten"),
+        None => tr!("finding-disk-full-remedy"),
     };
     let content = content.describe();
     Some(if disk.is_full {
-        Finding::new(Critical, tr!("finding-disk-of-node-is-full-label", node, content), remedy)
+        Finding::new(FindingName::DiskFull, Critical, tr!("finding-disk-full", node, content), remedy)
     } else {
-        let text = tr!(
-            "finding-disk-of-node-is-full-node-used-percent-content",
-            node,
-            used_percent = disk.used_percent(),
-            content
-        );
-        Finding::new(Warning, text, remedy)
+        let text = tr!("finding-disk-filling", node, used_percent = disk.used_percent(), content);
+        Finding::new(FindingName::DiskFilling, Warning, text, remedy)
     })
 }
 
@@ -128,13 +123,11 @@ mod tests {
         let brokers = [&broker("a", 19, 0), &broker("b", 29, 1)];
         let [of_a, of_b] = brokers.map(|broker| finding(&broker.members[0], None, &brokers).unwrap());
         let [a, b, others] = [20, 30, 150].map(|mib| format_bytes(mib * MIB));
-        let expected = format!(
-            "The disk of node 3 is full. The broker group b uses {b} of the disk. The broker group a uses \
-             {a} of the disk. Other files use {others}."
-        );
+        let expected =
+            format!("The disk of node 3 is full: b uses {b}, a uses {a}, other files use {others}.");
         assert_eq!([&of_a.text, &of_b.text], [&expected; 2]);
         assert_eq!(of_a.severity, Critical);
-        assert!(of_a.remedy.starts_with("Delete or move the files on that disk"), "{}", of_a.remedy);
+        assert!(of_a.remedy.starts_with("Delete or move the other files"), "{}", of_a.remedy);
         assert!(of_a.remedy.contains("does not delete messages early"), "{}", of_a.remedy);
     }
 
@@ -143,8 +136,7 @@ mod tests {
         let brokers = ["a", "b", "c", "d", "e"].map(|name| broker(name, 38, 3));
         let found = finding(&brokers[0].members[0], None, &brokers.each_ref()).unwrap();
         let [further, others] = [78, 2].map(|mib| format_bytes(mib * MIB));
-        let expected =
-            format!("The other broker groups on this node use {further}. Other files use {others}.");
+        let expected = format!("other broker groups use {further}, other files use {others}.");
         assert!(found.text.ends_with(&expected), "{}", found.text);
     }
 
@@ -153,7 +145,7 @@ mod tests {
         let mut broker = broker("a", 12, 187);
         broker.members[0].disk.as_mut().unwrap().lacks_inodes = true;
         let found = finding(&broker.members[0], None, &[&broker]).unwrap();
-        assert_eq!(found.text, "The disk of node 3 is full. It has too few free inodes.");
+        assert_eq!(found.text, "The disk of node 3 is full: it has too few free inodes.");
     }
 
     #[test]

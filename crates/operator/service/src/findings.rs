@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::language::NameKind;
-use raftmq_api::text::{counted, format_number, format_rate};
+use raftmq_api::text::{counted, format_number, format_rate, name_of};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
 use raftmq_broker::observe::tasks::Stall;
@@ -36,18 +36,15 @@ pub(crate) fn of_node(node: &NodeParts) -> Vec<Finding> {
         |broker: &str| layout.as_ref().is_some_and(|layout| layout.is_moving(broker, node.node_id));
     let members = node.members().into_iter().filter(|member| !is_moving(member.broker_name()));
     let stopped = members.filter_map(|member| {
-        let text = tr!(
-            "finding-this-node-does-not-serve",
-            broker = member.broker_name(),
-            cause = member.server().err()?
-        );
-        Some(Finding::new(Critical, text, tr!("finding-read-node-log-member-starts")))
+        let text =
+            tr!("finding-member-stopped", broker = member.broker_name(), cause = member.server().err()?);
+        Some(Finding::new(FindingName::MemberStopped, Critical, text, tr!("finding-member-stopped-remedy")))
     });
-    let remedy = tr!("finding-turn-on-tls-and-access");
+    let remedy = tr!("finding-unsecured-remedy");
     stopped
         .chain(layout.iter().flat_map(|layout| layout.findings()))
         .chain(node.exposure.iter().map(|exposure| {
-            Finding::new(Warning, tr!("finding-this-node-is-not-secured", exposure), &remedy)
+            Finding::new(FindingName::Unsecured, Warning, tr!("finding-unsecured", exposure), &remedy)
         }))
         .collect()
 }
@@ -85,19 +82,24 @@ pub(crate) fn of_brokers<'a>(
 fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let mut found = Vec::new();
     if reports.is_empty() {
-        let remedy = tr!("finding-start-its-nodes-and-check");
-        return vec![Finding::new(Critical, tr!("finding-no-member-reports"), remedy)];
+        let remedy = tr!("finding-broker-silent-remedy");
+        return vec![Finding::new(FindingName::BrokerSilent, Critical, tr!("finding-broker-silent"), remedy)];
     }
     if broker.members.is_empty() {
         let text = tr!(
-            "finding-it-has-not-been-founded",
-            cause = reports[0].waits.clone().unwrap_or_else(|| tr!("finding-its-nodes-are-starting"))
+            "finding-not-bootstrapped",
+            cause = reports[0].waits.clone().unwrap_or_else(|| tr!("finding-not-bootstrapped-default-cause"))
         );
-        return vec![Finding::new(Critical, text, tr!("finding-start-all-its-nodes-as"))];
+        return vec![Finding::new(
+            FindingName::NotBootstrapped,
+            Critical,
+            text,
+            tr!("finding-not-bootstrapped-remedy"),
+        )];
     }
     if broker.leader.is_none() {
-        let remedy = tr!("finding-election-takes-less-than-second");
-        found.push(Finding::new(Critical, tr!("finding-there-is-no-leader-so"), remedy));
+        let remedy = tr!("finding-no-leader-remedy");
+        found.push(Finding::new(FindingName::NoLeader, Critical, tr!("finding-no-leader"), remedy));
     }
     found.extend(broker.members.iter().flat_map(|member| {
         of_member(broker, member, reports.iter().find(|report| report.node == member.node))
@@ -105,13 +107,19 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let leader = reports.iter().find(|report| broker.leader == Some(report.node));
     if let Some(busy) = leader.and_then(|leader| leader.busy.as_ref()) {
         found.push(Finding::new(
+            FindingName::SendsRefused,
             Critical,
-            tr!("finding-sends-are-rejected", busy),
-            tr!("finding-remove-cause-that-is-named-or"),
+            tr!("finding-sends-refused-busy", busy),
+            tr!("finding-sends-refused-busy-remedy"),
         ));
     } else if broker.throughput.rejected > 0.0 {
-        let text = tr!("finding-sends-second-are-rejected", rate = format_rate(broker.throughput.rejected));
-        found.push(Finding::new(Warning, text, tr!("finding-broker-page-counts-them-by")));
+        let text = tr!("finding-sends-refused", rate = format_rate(broker.throughput.rejected));
+        found.push(Finding::new(
+            FindingName::SendsRefused,
+            Warning,
+            text,
+            tr!("finding-sends-refused-remedy"),
+        ));
     }
     found.extend(archive::findings(broker, reports));
     found.extend(of_ignored_settings(reports));
@@ -119,41 +127,41 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let hold = hold.filter(|hold| !is_routine_hold(hold));
     if hold == Some(PAUSED_HOLD) {
         found.push(Finding::new(
+            FindingName::ExpiryPaused,
             Warning,
-            tr!("finding-expiry-is-paused-as-after"),
-            tr!("finding-check-retention-and-then-run"),
+            tr!("finding-expiry-paused"),
+            tr!("finding-expiry-paused-remedy"),
         ));
     } else if let Some(hold) = hold {
         found.push(Finding::new(
+            FindingName::ExpiryHeld,
             Info,
-            tr!("finding-expired-messages-are-kept-as", hold),
-            tr!("finding-nothing-is-needed-while-disks"),
+            tr!("finding-expiry-held", hold),
+            tr!("finding-expiry-held-remedy"),
         ));
     }
     for (group, messages) in leader.iter().flat_map(|leader| &leader.losses) {
         let group = Some(group.clone()).filter(|name| !name.is_empty());
         let messages = counted(*messages, "message");
         let text = match &group {
-            Some(group) => tr!("finding-expired-before-consumer-group-got", messages, group),
-            None => tr!("finding-expired-in-lite-topics-that", messages),
+            Some(group) => tr!("finding-unconsumed-expired", messages, group),
+            None => tr!("finding-unconsumed-expired-lite-topics", messages),
         };
-        let remedy = tr!("finding-raise-retention-hours-or-retain");
-        let loss = Finding::new(Warning, text, remedy);
+        let remedy = tr!("finding-unconsumed-expired-remedy");
+        let loss = Finding::new(FindingName::UnconsumedExpired, Warning, text, remedy);
         found.push(Finding { group, ..loss });
     }
     if reports.iter().map(|report| &report.version).collect::<BTreeSet<_>>().len() > 1 {
         found.push(Finding::new(
+            FindingName::UpgradeUnfinished,
             Info,
-            tr!("finding-members-run-different-releases"),
-            tr!("finding-complete-upgrade-as-docs-operate"),
+            tr!("finding-upgrade-unfinished"),
+            tr!("finding-upgrade-unfinished-remedy"),
         ));
     }
-    found.extend(
-        broker
-            .pending_changes
-            .iter()
-            .map(|change| Finding::new(Info, change, tr!("finding-change-completes-by-itself-once"))),
-    );
+    found.extend(broker.pending_changes.iter().map(|change| {
+        Finding::new(FindingName::MembershipStalled, Info, change, tr!("finding-membership-stalled-remedy"))
+    }));
     found
 }
 
@@ -168,8 +176,13 @@ fn of_ignored_settings(reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let findings =
         nodes_by_setting.into_iter().map(|(IgnoredSetting { key, given, actual, command }, nodes)| {
             let nodes = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
-            let text = tr!("finding-setting-is-ignored", key, actual, given, nodes);
-            Finding::new(Warning, text, tr!("finding-setting-is-ignored-remedy", command))
+            let text = tr!("finding-setting-differs", key, actual, given, nodes);
+            Finding::new(
+                FindingName::SettingDiffers,
+                Warning,
+                text,
+                tr!("finding-setting-differs-remedy", command),
+            )
         });
     findings.collect()
 }
@@ -178,42 +191,48 @@ fn of_member(broker: &Broker, member: &Member, report: Option<&Arc<MemberReport>
     let node = member.node;
     let mut found = Vec::new();
     if member.state == MemberState::Absent {
-        let remedy = tr!("finding-start-node-or-check-its");
+        let remedy = tr!("finding-member-unreachable-remedy");
         found.push(Finding::new(
+            FindingName::MemberUnreachable,
             if broker.leader.is_some() { Warning } else { Critical },
-            tr!("finding-node-is-down", node),
+            tr!("finding-member-unreachable", node),
             remedy,
         ));
     } else if let Some(waits) =
         report.and_then(|report| report.waits.as_ref()).filter(|_| broker.leader.is_some())
     {
         found.push(Finding::new(
+            FindingName::MemberNotReady,
             Warning,
-            tr!("finding-node-is-not-ready", node, waits),
-            tr!("finding-wait-if-this-stays-read"),
+            tr!("finding-member-not-ready", node, waits),
+            tr!("finding-member-not-ready-remedy"),
         ));
     } else if let Some(lag) = member.lag.filter(|lag| *lag >= MEMBER_LAG_MIN) {
-        let text = tr!("finding-node-is-log-entries-behind", node, count = format_number(lag));
-        found.push(Finding::new(Warning, text, tr!("finding-it-catches-up-by-itself")));
+        let text = tr!("finding-member-behind", node, count = format_number(lag));
+        found.push(Finding::new(
+            FindingName::MemberBehind,
+            Warning,
+            text,
+            tr!("finding-member-behind-remedy"),
+        ));
     }
     if let Some(ahead_ms) = member.clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCK_WARNING_MS) {
-        let text =
-            tr!("finding-clocks-of-node-and-leader", node, time = format_duration(ahead_ms.unsigned_abs()));
-        found.push(Finding::new(Warning, text, tr!("finding-synchronise-clocks-for-example-with")));
+        let text = tr!("finding-clock-skew", node, time = format_duration(ahead_ms.unsigned_abs()));
+        found.push(Finding::new(FindingName::ClockSkew, Warning, text, tr!("finding-clock-skew-remedy")));
     }
     for Stall { task, effect, cause, remedy } in report.iter().flat_map(|report| &report.stalls) {
         let effect = NameKind::StallEffect.translate(task, &[]).unwrap_or(effect.clone());
         let remedy = NameKind::StallRemedy.translate(task, &[]).unwrap_or(remedy.clone());
-        let text = tr!("finding-task-of-node-makes-no", task, node, effect, cause);
-        found.push(Finding::new(Critical, text, remedy));
+        let text = tr!("finding-task-stalled", task, node, effect, cause);
+        found.push(Finding::new(FindingName::TaskStalled, Critical, text, remedy));
     }
     for fault in report.iter().flat_map(|report| &report.certificate_faults) {
-        let text = tr!("finding-certificate-of-node", node, fault);
-        found.push(Finding::new(Warning, text, tr!("finding-renew-it-as-docs-operate")));
+        let text = tr!("finding-certificate", node, fault);
+        found.push(Finding::new(FindingName::Certificate, Warning, text, tr!("finding-certificate-remedy")));
     }
     if let Some(parts) = report.map(|report| report.corrupt_parts).filter(|parts| *parts > 0) {
-        let text = tr!("finding-log-of-node-has", node, corrupt_parts = counted(parts, "corrupt part"));
-        found.push(Finding::new(Warning, text, tr!("finding-other-members-repair-it-while")));
+        let text = tr!("finding-corrupt-data", node, corrupt_parts = counted(parts, "corrupt part"));
+        found.push(Finding::new(FindingName::CorruptData, Warning, text, tr!("finding-corrupt-data-remedy")));
     }
     found
 }
@@ -225,10 +244,13 @@ pub(crate) fn of_unreported_members(broker: &Broker, late: &[String]) -> Vec<Fin
             && member.version.is_none()
             && member.client_address.as_ref().is_some_and(|address| !late.contains(address))
     };
-    let remedy = tr!("finding-if-this-stays-read-node");
+    let remedy = tr!("finding-member-silent-remedy");
     let finding = |member: &Member| {
-        let text = tr!("finding-node-does-not-report-to", broker = broker.name, node = member.node);
-        Finding { broker: Some(broker.name.clone()), ..Finding::new(Warning, text, &remedy) }
+        let text = tr!("finding-member-silent", broker = broker.name, node = member.node);
+        Finding {
+            broker: Some(broker.name.clone()),
+            ..Finding::new(FindingName::MemberSilent, Warning, text, &remedy)
+        }
     };
     broker.members.iter().filter(has_failed).map(finding).collect()
 }
@@ -264,20 +286,15 @@ pub(crate) fn of_group(group: &GroupSummary, details: Option<Group>, now_ms: i64
     let mut found = match details {
         Some(details) => causes_of_lag(&with_present_lag(details, now_ms)),
         None if needs_diagnosis(group) && group.deferred == 0 => vec![Finding::new(
+            FindingName::ConsumerLag,
             Warning,
-            tr!("finding-it-is-behind", time = format_duration(group.lag_ms)),
-            tr!("finding-broker-has-not-answered-in"),
+            tr!("finding-consumer-lag", group = group.name, time = format_duration(group.lag_ms)),
+            tr!("finding-consumer-lag-remedy"),
         )],
         None => Vec::new(),
     };
     found.extend(evident_findings(group, now_ms));
-    let name = &group.name;
-    let named = |one: Finding| Finding {
-        text: tr!("finding-consumer-group", name, one = one.text),
-        group: Some(name.clone()),
-        ..one
-    };
-    found.into_iter().map(named).collect()
+    found.into_iter().map(|one| Finding { group: Some(group.name.clone()), ..one }).collect()
 }
 
 /// Reports the transactions that a broker group has given up within the last day. `topic` is its part of the topic in which
@@ -285,13 +302,14 @@ pub(crate) fn of_group(group: &GroupSummary, details: Option<Group>, now_ms: i64
 pub(crate) fn of_given_up_transactions(broker: &str, topic: &Topic, now_ms: i64) -> Option<Finding> {
     let last_ms = topic.queue_offsets.iter().filter_map(|queue| queue.last_stored_ms).max()?;
     let text = tr!(
-        "finding-has-given-up-because-no",
+        "finding-transaction-discarded",
         broker,
         transactions = counted(topic.summary.messages, "transaction"),
         time = format_duration(now_ms.saturating_sub(last_ms).max(0).unsigned_abs())
     );
-    let remedy = tr!("finding-look-at-them-with-raftmq");
-    let finding = Finding::new(Warning, text, remedy).with_next_step(NextStep::ListGivenUpTransactions);
+    let remedy = tr!("finding-transaction-discarded-remedy");
+    let finding = Finding::new(FindingName::TransactionDiscarded, Warning, text, remedy)
+        .with_next_step(NextStep::ListGivenUpTransactions);
     (now_ms - last_ms < DEAD_LETTER_REPORT_MS).then(|| Finding { broker: Some(broker.to_owned()), ..finding })
 }
 
@@ -299,13 +317,14 @@ pub(crate) fn of_given_up_transactions(broker: &str, topic: &Topic, now_ms: i64)
 pub(crate) fn of_open_transaction(oldest: &Transaction, now_ms: i64) -> Option<Finding> {
     let age_ms = now_ms.saturating_sub(oldest.stored_ms).max(0).unsigned_abs();
     let text = tr!(
-        "finding-transaction-waits-for-producer",
+        "finding-transaction-waiting",
         broker = oldest.broker,
         time = format_duration(age_ms),
         group = oldest.producer_group
     );
-    let finding = Finding::new(Info, text, tr!("finding-start-producer-or-decide"))
-        .with_next_step(NextStep::ListTransactions);
+    let finding =
+        Finding::new(FindingName::TransactionWaiting, Info, text, tr!("finding-transaction-waiting-remedy"))
+            .with_next_step(NextStep::ListTransactions);
     (age_ms >= UNDECIDED_MS_MIN && !oldest.has_producer)
         .then(|| Finding { broker: Some(oldest.broker.clone()), ..finding })
 }
@@ -328,52 +347,75 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
     let mut found = Vec::new();
     let name = shell_word(&group.name);
     let behind = format_duration(group.lag_ms);
-    let with_backlog = |cause: String| match group.lag {
-        0 => cause,
-        _ => tr!("finding-cause-and-backlog", cause, behind),
+    let backlog = match group.lag {
+        0 => String::new(),
+        _ => tr!("finding-consumer-lag-clause", behind),
     };
     if !group.is_enabled {
         found.push(
             Finding::new(
+                FindingName::GroupDisabled,
                 Warning,
-                with_backlog(tr!("finding-is-disabled-and-gets-no")),
-                tr!("finding-enable-it-with-raftmq-group", name),
+                tr!("finding-group-disabled", group = group.name, backlog),
+                tr!("finding-group-disabled-remedy", name),
             )
             .with_next_step(NextStep::EnableGroup),
         );
     } else if is_ended_lane(group) {
         let remedy = match group.deferred > 0 && !group.is_deferred_matched {
-            true => tr!("finding-deferred-messages-of-ended-lane-remedy", name),
-            false => tr!("finding-base-group-gets-message-as"),
+            true => tr!("finding-lane-ended-deferred-remedy", name),
+            false => tr!("finding-lane-ended-remedy"),
         };
-        let text = tr!("finding-lane-has-ended-and-its");
-        found.extend(
-            (group.lag > 0)
-                .then(|| Finding::new(if group.lag_ms < LAG_MS_MIN { Info } else { Warning }, text, remedy)),
-        );
+        let text = tr!("finding-lane-ended", group = group.name);
+        found.extend((group.lag > 0).then(|| {
+            Finding::new(
+                FindingName::LaneEnded,
+                if group.lag_ms < LAG_MS_MIN { Info } else { Warning },
+                text,
+                remedy,
+            )
+        }));
     } else if group.is_paused {
-        let remedy = tr!("finding-let-it-go-on-with", name);
+        let remedy = tr!("finding-group-paused-remedy", name);
         found.push(
-            Finding::new(Warning, with_backlog(tr!("finding-is-paused-and-gets-no")), remedy)
-                .with_next_step(NextStep::ResumeGroup),
+            Finding::new(
+                FindingName::GroupPaused,
+                Warning,
+                tr!("finding-group-paused", group = group.name, backlog),
+                remedy,
+            )
+            .with_next_step(NextStep::ResumeGroup),
         );
     } else if group.consumers == 0 && group.lag > group.lane_lag {
         let remedy = match group.lane {
-            Some(_) => tr!("finding-start-its-consumers-or-end"),
-            None => tr!("finding-start-its-consumers-if-consumer"),
+            Some(_) => tr!("finding-no-consumers-lane-remedy"),
+            None => tr!("finding-no-consumers-remedy"),
         };
-        found.push(Finding::new(Warning, with_backlog(tr!("finding-has-no-connected-consumer")), remedy));
+        found.push(Finding::new(
+            FindingName::NoConsumers,
+            Warning,
+            tr!("finding-no-consumers", group = group.name, backlog),
+            remedy,
+        ));
     }
     found.extend(of_subscriptions(group, now_ms));
     if has_new_dead_letter(group, now_ms) {
-        let remedy = tr!("finding-look-at-them-with-raftmq-dlq", name);
+        let remedy = tr!("finding-dead-letters-remedy", name);
         let resent = group.resent_dead_letters.unwrap_or(0);
         let dead_letters = counted(group.dead_letters.saturating_sub(resent), "dead letter");
         let text = match resent {
-            0 => tr!("finding-messages-have-failed-too-often", dead_letters),
-            _ => tr!("finding-dead-letters-besides-resent", dead_letters, count = format_number(resent)),
+            0 => tr!("finding-dead-letters", group = group.name, dead_letters),
+            _ => tr!(
+                "finding-dead-letters-resent",
+                group = group.name,
+                dead_letters,
+                count = format_number(resent)
+            ),
         };
-        found.push(Finding::new(Warning, text, remedy).with_next_step(NextStep::ListDeadLetters));
+        found.push(
+            Finding::new(FindingName::DeadLetters, Warning, text, remedy)
+                .with_next_step(NextStep::ListDeadLetters),
+        );
     }
     found
 }
@@ -385,22 +427,30 @@ fn of_subscriptions(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
         group.conflicts_since_ms.map_or(0, |since_ms| (now_ms - since_ms).max(0).unsigned_abs());
     if group.has_conflicts && conflict_ms > DEPLOYMENT_MS_MAX {
         found.push(Finding::new(
+            FindingName::SubscriptionConflict,
             Warning,
-            tr!("finding-its-consumers-have-had-different", time = format_duration(conflict_ms)),
-            tr!("finding-give-all-its-consumers-same"),
+            tr!(
+                "finding-subscription-conflict-lasting",
+                group = group.name,
+                time = format_duration(conflict_ms)
+            ),
+            tr!("finding-subscription-conflict-lasting-remedy"),
         ));
     } else if group.has_conflicts {
         found.push(Finding::new(
+            FindingName::SubscriptionConflict,
             Warning,
-            tr!("finding-its-consumers-have-different-subscriptions"),
-            tr!("finding-finish-deployment-orderly-consumer-or"),
+            tr!("finding-subscription-conflict", group = group.name),
+            tr!("finding-subscription-conflict-remedy"),
         ));
     } else if group.deferred > 0 && !group.is_deferred_matched && group.consumers > 0 && !is_ended_lane(group)
     {
         found.push(Finding::new(
+            FindingName::DeferredMessages,
             Warning,
             tr!(
-                "finding-it-has-that-its-running",
+                "finding-deferred-messages",
+                group = group.name,
                 deferred_messages = counted(group.deferred, "deferred message")
             ),
             tr!("finding-deferred-messages-remedy"),
@@ -408,9 +458,10 @@ fn of_subscriptions(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
     }
     found.extend(group.unordered_topics.iter().map(|topic| {
         Finding::new(
+            FindingName::FifoUnordered,
             Warning,
-            tr!("finding-it-reads-fifo-topic-but", topic),
-            tr!("finding-for-grpc-consumers-run-raftmq"),
+            tr!("finding-fifo-unordered", group = group.name, topic),
+            tr!("finding-fifo-unordered-remedy"),
         )
     }));
     found
@@ -421,40 +472,40 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
     let mut found = Vec::new();
     let deferred = group.queues.iter().filter_map(|queue| Some((queue, queue.first_deferred?)));
     if let Some((queue, offset)) = deferred.max_by_key(|(queue, _)| queue.lag_ms) {
-        let text =
-            tr!("finding-one-of-oldest-deferred-messages", queue = queue.name(), offset, topic = queue.topic);
-        let finding = Finding::new(Info, text, tr!("finding-look-at-that-message-with"));
+        let text = tr!(
+            "finding-deferred-messages-oldest",
+            group = group.summary.name,
+            queue = queue.name(),
+            offset,
+            topic = queue.topic
+        );
+        let finding = Finding::new(
+            FindingName::DeferredMessages,
+            Info,
+            text,
+            tr!("finding-deferred-messages-oldest-remedy"),
+        );
         found.push(Finding { message: message_at(queue, offset), ..finding });
     }
-    let has_pull_consumers = group.clients.iter().any(|client| client.role == ClientRole::PullConsumer);
-    let may_wait = |queue: &&QueueProgress| {
-        let is_pulled = has_pull_consumers && queue.pulled_ms.is_some();
-        group.summary.has_conflicts
-            && queue.lag > queue.deferred
-            && (group.orderly || is_pulled || queue.locked_by.is_some())
-    };
-    if let Some(queue) = group.queues.iter().filter(may_wait).max_by_key(|queue| queue.lag_ms) {
-        let text = tr!(
-            "finding-its-consumers-cannot-defer-messages",
-            queue = queue.name(),
-            topic = queue.topic,
-            offset = queue.max_offset - (queue.lag - queue.deferred)
-        );
-        found.push(Finding::new(Info, text, tr!("finding-look-at-that-message-with")));
-    }
     found.extend(group.lanes.iter().filter(|lane| lane.is_handing_back).map(|lane| {
-        let text = tr!("finding-its-ended-lane-has-not", name = lane.name);
-        Finding::new(Info, text, tr!("finding-keep-its-consumers-running-and"))
+        let text = tr!("finding-lane-ended-base", name = lane.name);
+        Finding::new(FindingName::LaneEnded, Info, text, tr!("finding-lane-ended-base-remedy"))
     }));
     if group.is_deferring_suspended {
         found.push(Finding::new(
+            FindingName::DeferringSuspended,
             Warning,
-            tr!("finding-no-further-messages-can-be"),
-            tr!("finding-finish-deployment-or-run-raftmq"),
+            tr!("finding-deferring-suspended", group = group.summary.name),
+            tr!("finding-deferring-suspended-remedy"),
         ));
     }
     found.extend(group.topics_with_too_many_filters.iter().map(|topic| {
-        Finding::new(Warning, tr!("finding-too-many-filters", topic), tr!("finding-too-many-filters-remedy"))
+        Finding::new(
+            FindingName::TooManyFilters,
+            Warning,
+            tr!("finding-too-many-filters", group = group.summary.name, topic),
+            tr!("finding-too-many-filters-remedy"),
+        )
     }));
     let is_dropped = |queue: &&QueueProgress| {
         queue.lag > 0
@@ -467,12 +518,27 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
     let dropped: BTreeSet<_> = group.queues.iter().filter(is_dropped).map(|queue| &queue.topic).collect();
     found.extend(dropped.into_iter().map(|topic| {
         Finding::new(
+            FindingName::TopicUnsubscribed,
             Info,
-            tr!("finding-no-running-consumer-subscribes-to", topic),
-            tr!("finding-if-application-has-dropped-that"),
+            tr!("finding-topic-unsubscribed", group = group.summary.name, topic),
+            tr!("finding-topic-unsubscribed-remedy"),
         )
     }));
     found
+}
+
+/// Returns a sentence about the queue that different subscriptions may block, because its consumer cannot defer messages.
+fn blocked_queue(group: &Group) -> Option<String> {
+    let has_pull_consumers = group.clients.iter().any(|client| client.role == ClientRole::PullConsumer);
+    let may_wait = |queue: &&QueueProgress| {
+        let is_pulled = has_pull_consumers && queue.pulled_ms.is_some();
+        group.summary.has_conflicts
+            && queue.lag > queue.deferred
+            && (group.orderly || is_pulled || queue.locked_by.is_some())
+    };
+    let queue = group.queues.iter().filter(may_wait).max_by_key(|queue| queue.lag_ms)?;
+    let offset = queue.max_offset - (queue.lag - queue.deferred);
+    Some(tr!("finding-subscription-conflict-queue-remedy", queue = queue.name(), topic = queue.topic, offset))
 }
 
 fn with_present_lag(mut group: Group, now_ms: i64) -> Group {
@@ -487,32 +553,48 @@ fn causes_of_lag(group: &Group) -> Vec<Finding> {
     let mut found = Vec::new();
     for topic in &group.unreadable_topics {
         found.push(Finding::new(
+            FindingName::TopicUnreadable,
             Warning,
-            tr!("finding-permission-of-topic-does-not", topic),
-            tr!("finding-change-permission-of-topic-or"),
+            tr!("finding-topic-unreadable", group = group.summary.name, topic),
+            tr!("finding-topic-unreadable-remedy"),
         ));
     }
     if !group.drains.is_empty() && group.drains.len() >= group.clients.len() {
-        let remedy = tr!("finding-start-another-consumer-or-run");
-        found.push(Finding::new(Warning, tr!("finding-all-its-consumers-are-drained"), remedy));
+        let remedy = tr!("finding-consumers-drained-remedy");
+        found.push(Finding::new(
+            FindingName::ConsumersDrained,
+            Warning,
+            tr!("finding-consumers-drained", group = group.summary.name),
+            remedy,
+        ));
     }
     if group.is_order_blocked_by_lanes {
         found.push(Finding::new(
+            FindingName::OrderBlockedByLanes,
             Warning,
-            tr!("finding-order-blocked-by-lanes"),
+            tr!("finding-order-blocked-by-lanes", group = group.summary.name),
             tr!("finding-order-blocked-by-lanes-remedy"),
         ));
     }
     let behind = format_duration(group.summary.lag_ms);
     if !group.leaderless_brokers.is_empty() && group.summary.lag > 0 {
-        let text = tr!("finding-lag-without-leader", behind, brokers = group.leaderless_brokers.join(", "));
-        found.insert(0, Finding::new(Warning, text, tr!("finding-lag-without-leader-remedy")));
+        let text = tr!(
+            "finding-no-leader-lag",
+            group = group.summary.name,
+            behind,
+            brokers = group.leaderless_brokers.join(", ")
+        );
+        found.insert(
+            0,
+            Finding::new(FindingName::NoLeader, Warning, text, tr!("finding-no-leader-lag-remedy")),
+        );
     }
     let divides_queues = group.popped_topics.is_empty() && !group.summary.is_broadcasting;
     if let Some(id) = group.shared_client_id.as_ref().filter(|_| divides_queues) {
         found.push(Finding::new(
+            FindingName::SharedClientId,
             Warning,
-            tr!("finding-shared-client-id", id),
+            tr!("finding-shared-client-id", group = group.summary.name, id),
             tr!("finding-shared-client-id-remedy"),
         ));
     }
@@ -542,9 +624,14 @@ pub(crate) fn diagnosed(group: Group, now_ms: i64) -> Group {
     let mut found = causes_of_lag(&group);
     found.extend(evident_findings(&group.summary, now_ms));
     for topic in group.held_topics.iter().filter(|_| group.summary.lag > 0) {
-        let text = tr!("finding-queues-of-topic-have-changed", topic);
-        let remedy = tr!("finding-nothing-is-needed-while-lag");
-        found.insert(0, Finding::new(Info, text, remedy));
+        let text = tr!("finding-queues-changed", group = group.summary.name, topic);
+        let remedy = tr!("finding-queues-changed-remedy");
+        found.insert(0, Finding::new(FindingName::QueuesChanged, Info, text, remedy));
+    }
+    if let Some(conflict) =
+        found.iter_mut().find(|one| one.name == name_of(&FindingName::SubscriptionConflict))
+    {
+        conflict.remedy.push_str(&blocked_queue(&group).unwrap_or_default());
     }
     found.extend(of_leftovers(&group));
     let mut queues = BTreeMap::new();
@@ -556,11 +643,17 @@ pub(crate) fn diagnosed(group: Group, now_ms: i64) -> Group {
         .for_each(|queue| *queues.entry(&queue.topic).or_insert(0) += 1);
     if let Some(most) = queues.into_values().max().filter(|most| *most < group.summary.consumers) {
         let text = tr!(
-            "finding-some-of-its-consumers-are",
+            "finding-consumers-idle",
+            group = group.summary.name,
             consumers = group.summary.consumers,
             queues = counted(most, "queue")
         );
-        found.push(Finding::new(Info, text, tr!("finding-add-queues-each-queue-is")));
+        found.push(Finding::new(
+            FindingName::ConsumersIdle,
+            Info,
+            text,
+            tr!("finding-consumers-idle-remedy"),
+        ));
     }
     Group { findings: found, ..group }
 }
@@ -582,14 +675,30 @@ fn cause_of_lag(group: &Group) -> Finding {
     let behind = format_duration(group.summary.lag_ms);
     let is_reached = |limit: &u64| group.consumed_per_second.is_some_and(|rate| rate >= *limit as f64 / 2.0);
     if let Some(limit) = group.summary.rate_limit.filter(is_reached) {
-        let text = tr!("finding-it-is-behind-and-is", behind, messages = counted(limit, "message"));
-        return Finding::new(Info, text, tr!("finding-raise-limit-or-remove-it", name));
+        let text = tr!(
+            "finding-consumer-lag-rate-limit",
+            group = group.summary.name,
+            behind,
+            messages = counted(limit, "message")
+        );
+        return Finding::new(
+            FindingName::ConsumerLag,
+            Info,
+            text,
+            tr!("finding-consumer-lag-rate-limit-remedy", name),
+        );
     }
     if group.in_flight > 0 {
         return Finding::new(
+            FindingName::ConsumerLag,
             Warning,
-            tr!("finding-it-is-behind-and-has", behind, messages = counted(group.in_flight, "message")),
-            tr!("finding-lag-counts-from-oldest-message", name),
+            tr!(
+                "finding-consumer-lag-in-flight",
+                group = group.summary.name,
+                behind,
+                messages = counted(group.in_flight, "message")
+            ),
+            tr!("finding-consumer-lag-in-flight-remedy", name),
         )
         .with_next_step(NextStep::ListInFlight);
     }
@@ -611,48 +720,58 @@ fn cause_of_lag(group: &Group) -> Finding {
                 && group.popped_topics.is_empty()
                 && group.subscriptions.iter().all(|subscription| subscription.topic != retries);
             let remedy = match has_unread_retries {
-                true => tr!("finding-no-consumer-reads-retries", topic = retries),
-                false => tr!("finding-find-out-from-consumers-logs"),
+                true => tr!("finding-consumer-lag-unread-retries-remedy", topic = retries),
+                false => tr!("finding-consumer-lag-logs-remedy"),
             };
-            Finding::new(Warning, tr!("finding-it-is-behind-with-its", behind), remedy)
-                .with_next_step(NextStep::ListRetries)
+            Finding::new(
+                FindingName::ConsumerLag,
+                Warning,
+                tr!("finding-consumer-lag-retries", group = group.summary.name, behind),
+                remedy,
+            )
+            .with_next_step(NextStep::ListRetries)
         }
         Some(worst) if lagging.len() * 2 <= used.len() || (used.len() == 1 && !is_catching_up) => {
             let offset = worst.max_offset - worst.lag;
             let holder = match (&worst.locked_by, &worst.consumer) {
-                (Some(id), _) => tr!("finding-which-has-locked", id),
-                (None, Some(id)) => tr!("finding-which-consumes", id),
+                (Some(id), _) => tr!("finding-consumer-lag-queue-lock", id),
+                (None, Some(id)) => tr!("finding-consumer-lag-queue-assignee", id),
                 (None, None) => String::new(),
             };
             let text = tr!(
-                "finding-it-is-behind-in-of",
+                "finding-consumer-lag-queue",
+                group = group.summary.name,
                 behind,
                 lagging = lagging.len(),
                 used = used.len(),
                 queue = worst.name(),
                 topic = worst.topic,
-                holder,
                 offset
             );
             let message = message_at(worst, offset);
             let position = format!("{} {}/{offset}", worst.topic, worst.name());
             let remedy = match message {
                 Some(_) => {
-                    tr!("finding-stuck-queue-remedy", show = format!("raftmq message show {position}"))
+                    tr!("finding-consumer-lag-queue-remedy", show = format!("raftmq message show {position}"))
                 }
-                None => tr!("finding-find-out-from-consumers-logs"),
+                None => tr!("finding-consumer-lag-logs-remedy"),
             };
-            Finding { message, ..Finding::new(Warning, text, remedy) }
+            Finding {
+                message,
+                ..Finding::new(FindingName::ConsumerLag, Warning, text, format!("{remedy}{holder}"))
+            }
         }
         Some(_) if is_catching_up => Finding::new(
+            FindingName::ConsumerLag,
             Info,
-            tr!("finding-it-is-behind-and-is-catching", behind),
-            tr!("finding-wait-or-add-consumers"),
+            tr!("finding-consumer-lag-falling", group = group.summary.name, behind),
+            tr!("finding-consumer-lag-falling-remedy"),
         ),
         Some(_) => Finding::new(
+            FindingName::ConsumerLag,
             Warning,
-            tr!("finding-it-is-behind-in-most", behind),
-            tr!("finding-rule-out-fault-of-brokers"),
+            tr!("finding-consumer-lag-widespread", group = group.summary.name, behind),
+            tr!("finding-consumer-lag-widespread-remedy"),
         ),
     }
 }
@@ -664,7 +783,7 @@ mod tests {
     use super::*;
 
     /// Returns the first finding of a group with one consumer, whose queues have these lags in minutes.
-    fn cause(minutes: &[u64], change: impl FnOnce(&mut Group)) -> String {
+    fn first_finding(minutes: &[u64], change: impl FnOnce(&mut Group)) -> Finding {
         let queue = |(minutes, queue): (&u64, u32)| {
             let (topic, broker, lag) = ("T".to_owned(), "a".to_owned(), *minutes);
             QueueProgress {
@@ -678,11 +797,32 @@ mod tests {
             }
         };
         let (lag, lag_ms) = (minutes.iter().sum(), minutes.iter().max().unwrap() * 60_000);
-        let summary = GroupSummary { consumers: 1, lag, lag_ms, is_enabled: true, ..Default::default() };
+        let summary = GroupSummary {
+            name: "g".into(),
+            consumers: 1,
+            lag,
+            lag_ms,
+            is_enabled: true,
+            ..Default::default()
+        };
         let mut group =
             Group { summary, queues: minutes.iter().zip(0..).map(queue).collect(), ..Default::default() };
         change(&mut group);
-        diagnosed(group, 1_000_000).findings.first().map(|finding| finding.text.clone()).unwrap_or_default()
+        diagnosed(group, 1_000_000).findings.first().cloned().unwrap_or_default()
+    }
+
+    fn cause(minutes: &[u64], change: impl FnOnce(&mut Group)) -> String {
+        first_finding(minutes, change).text
+    }
+
+    #[test]
+    fn conflict_names_the_queue_that_it_may_block() {
+        let found = first_finding(&[0, 5], |group| {
+            group.summary.has_conflicts = true;
+            group.orderly = true;
+        });
+        assert_eq!(found.name, "subscription-conflict");
+        assert!(found.remedy.ends_with(". The queue a/1 of T may be blocked at offset 95."), "{found:?}");
     }
 
     #[test]
@@ -706,9 +846,9 @@ mod tests {
         assert_eq!(cause(&[0, 0], |_| {}), "");
         assert_eq!(
             cause(&[5, 5], |group| group.summary.consumers = 0),
-            "The consumer group has no connected consumer. The consumer group is 5m behind."
+            "Consumer group g has no connected consumer, and is 5m behind."
         );
-        assert!(cause(&[5, 5], |group| group.summary.is_enabled = false).contains("group is disabled"));
+        assert!(cause(&[5, 5], |group| group.summary.is_enabled = false).contains("group g is disabled"));
         assert!(
             cause(&[5, 0], |group| group.summary.has_conflicts = true).contains("different subscriptions")
         );
@@ -716,9 +856,10 @@ mod tests {
             cause(&[5, 5], |group| group.unreadable_topics.push("T".into()))
                 .contains("does not allow reading")
         );
-        assert!(cause(&[0, 5, 0], |_| {}).ends_with("1 of 3 queues. The queue a/1 of T waits at offset 95."));
+        assert!(cause(&[0, 5, 0], |_| {}).ends_with("1 of 3 queues: a/1 of T waits at offset 95."));
         assert!(
-            cause(&[0, 5], |group| group.queues[1].consumer = Some("c".into()))
+            first_finding(&[0, 5], |group| group.queues[1].consumer = Some("c".into()))
+                .remedy
                 .contains("assigned to the consumer c")
         );
         let partly_resent = cause(&[0], |group| {
@@ -726,12 +867,10 @@ mod tests {
             group.summary.resent_dead_letters = Some(3);
             group.summary.last_dead_letter_ms = Some(0);
         });
-        assert!(
-            partly_resent.contains("2 dead letters. This number does not include the 3 that"),
-            "{partly_resent}"
-        );
-        assert!(cause(&[5, 5], |_| {}).contains("too slow"));
-        assert!(cause(&[5], |_| {}).ends_with("The queue a/0 of T waits at offset 95."));
+        assert!(partly_resent.contains("2 dead letters, besides 3 already resent"), "{partly_resent}");
+        assert_eq!(cause(&[5, 5], |_| {}), "Consumer group g is 5m behind in most queues.");
+        assert!(first_finding(&[5, 5], |_| {}).remedy.contains("may be too slow"));
+        assert!(cause(&[5], |_| {}).ends_with("1 of 1 queues: a/0 of T waits at offset 95."));
         let shrinks = |group: &mut Group| group.history.push(LagSample { time_ms: 0, lag: 6 });
         assert!(cause(&[5], shrinks).contains("catching up"));
         assert!(

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raftmq_api::tr;
-use raftmq_api::{Broker, Finding, Severity};
+use raftmq_api::{Broker, Finding, FindingName, Severity};
 use raftmq_front::query_route;
 use raftmq_message::topic::AUTO_CREATE_TOPIC;
 use raftmq_world::Network;
@@ -21,11 +21,13 @@ pub async fn routed_brokers(
 
 /// A broker without a leader has a finding of its own.
 pub(crate) fn missing_routes(address: &str, routed: &[String], brokers: &[Broker]) -> Vec<Finding> {
-    let finding = |Broker { name, .. }: &Broker| Finding {
-        severity: Severity::Warning,
-        text: tr!("finding-name-server-has-no-routes", address, name),
-        remedy: tr!("finding-add-it-to-namesrv-on"),
-        ..Finding::default()
+    let finding = |Broker { name, .. }: &Broker| {
+        Finding::new(
+            FindingName::NameServerUnreachable,
+            Severity::Warning,
+            tr!("finding-name-server-unreachable", address, name),
+            tr!("finding-name-server-unreachable-remedy"),
+        )
     };
     brokers
         .iter()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_api::tr;
-use raftmq_api::{Finding, Severity};
+use raftmq_api::{Finding, FindingName, Severity};
 
 /// A node looks for brokers at this interval, besides at each operation.
 pub(crate) const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -26,11 +26,13 @@ impl KnownBrokers {
         let mut known = self.0.lock();
         known.retain(|_, since_ms| now_ms - *since_ms.get_or_insert(now_ms) < REMEMBERED_MS);
         known.extend(listed.iter().map(|name| ((*name).to_owned(), None)));
-        let finding = |(name, _): (&String, _)| Finding {
-            severity: Severity::Critical,
-            text: tr!("finding-no-name-server-lists-any", name),
-            remedy: tr!("finding-start-its-nodes-if-it"),
-            ..Finding::default()
+        let finding = |(name, _): (&String, _)| {
+            Finding::new(
+                FindingName::BrokerVanished,
+                Severity::Critical,
+                tr!("finding-broker-vanished", name),
+                tr!("finding-broker-vanished-remedy"),
+            )
         };
         known.iter().filter(|(_, since_ms)| since_ms.is_some()).map(finding).collect()
     }

@@ -35,7 +35,7 @@ export async function checkActions(tab, cluster) {
   await tab.visit(settings, "Change the consumer group");
   await tab.submit("Change the consumer group", { enabled: "false" });
   await tab.confirm("it gets no messages", "is changed on");
-  await tab.visit(`/ui/groups/${name}`, "because it is disabled");
+  await tab.visit(`/ui/groups/${name}`, `Consumer group ${name} is disabled`);
   await tab.visit(settings, "Delete the consumer group");
   await tab.press("Delete the consumer group");
   await page.getByRole("link", { name: "Cancel" }).click();

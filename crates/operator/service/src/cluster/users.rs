@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use raftmq_access::{AclKey, Directory, Edit, Role};
 use raftmq_api::tr;
-use raftmq_api::{BrokerUsers, CopyUsers, Finding, GetBrokerUsers, Problem, ProblemKind, Severity, UserRole};
+use raftmq_api::{
+    BrokerUsers, CopyUsers, Finding, FindingName, GetBrokerUsers, Problem, ProblemKind, Severity, UserRole,
+};
 use raftmq_cluster::call::Call;
 use raftmq_cluster::fan_out::FanOut;
 use raftmq_cluster::polling::Poller;
@@ -51,14 +53,12 @@ impl UserComparison {
             if differences.is_empty() {
                 return None;
             }
-            let details = if may_see_users { format!(" {}", differences.join(" ")) } else { String::new() };
+            let details = if may_see_users { format!("{} ", differences.join(" ")) } else { String::new() };
             let finding = Finding::new(
+                FindingName::UsersDiffer,
                 Severity::Warning,
-                format!(
-                    "{name} has other users than {first}, so a revoked login may still work on one \
-                         of these two broker groups.{details}"
-                ),
-                tr!("answer-unless-you-want-this-difference"),
+                tr!("finding-users-differ", name, first),
+                format!("{details}{}", tr!("answer-unless-you-want-this-difference")),
             );
             Some(Finding { broker: Some(name.clone()), ..finding })
         };
