@@ -51,9 +51,9 @@ mod tables;
 mod types;
 
 pub use api::{
-    BatchCompletion, DiskSizes, DiskStatus, Election, ElectionCause, GroupConfig, GroupStatus, LowLevelCause, Member, MemberStatus,
-    MessageBatch, MissingFeatureLevel, NameLookup, NameLookupResult, ProposeError, Purpose, RaftCounters,
-    RegisteredBroker, Role, RoleState, StartError, StopReason,
+    BatchCompletion, DiskSizes, DiskStatus, Election, ElectionCause, GroupConfig, GroupStatus, LowLevelCause,
+    Member, MemberStatus, MessageBatch, MissingFeatureLevel, NameLookup, NameLookupResult, ProposeError,
+    Purpose, RaftCounters, RegisteredBroker, Role, RoleState, StartError, StopReason,
 };
 pub use clock::GroupTime;
 pub use endpoint::Endpoint;

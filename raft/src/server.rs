@@ -488,10 +488,11 @@ impl RemoteMember {
                 let (clocks, peer_registry) =
                     (self.request_handler.clocks.clone(), self.peer_registry.clone());
                 Box::pin(async move {
-let vote = request.vote;
+                    let vote = request.vote;
                     let response = AppendResponse::from(raft.append_entries(request).await.ok()?);
                     if !matches!(response, AppendResponse::HigherVote(_)) {
-                        peer_registry.note_append();peer_registry.last_leader.follow(vote);
+                        peer_registry.note_append();
+                        peer_registry.last_leader.follow(vote);
                     }
                     wire::put_append_reply(&mut out, id, &response, clocks.now_ms());
                     Some(out)
@@ -571,7 +572,8 @@ let vote = request.vote;
             }
             MessageKind::Transfer => {
                 let request = wire::read_transfer(message).map_err(io::Error::other)?;
-                self.check_sender(request.from_leader().leader_id.voted_for)?;self.peer_registry.last_leader.note_transfer(*request.from_leader());
+                self.check_sender(request.from_leader().leader_id.voted_for)?;
+                self.peer_registry.last_leader.note_transfer(*request.from_leader());
                 Box::pin(async move {
                     let accepted = raft.handle_transfer_leader(request).await.ok()?;
                     wire::put_transfer_reply(&mut out, id, accepted.is_ok());

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use raftmq_message::matched_texts::{DELAY_TOO_LONG, NOT_LEADER};
 use raftmq_api::time::format_duration;
 use raftmq_api::{GetTopic, Problem, ProblemKind};
 use raftmq_client::{Client, ClientConfig, ClientError};
+use raftmq_message::matched_texts::{DELAY_TOO_LONG, NOT_LEADER};
 use raftmq_world::World;
 use tokio::time::{Instant, sleep};
 
-use crate::cli::operations::spelling;
 use crate::cli::operations::remote::RemoteService;
+use crate::cli::operations::spelling;
 use crate::cli::outage;
 use crate::cli::target::TargetArgs;
 
@@ -43,15 +43,26 @@ impl NameServerArgs {
     }
 
     /// Adds a likely cause to an error: broker groups without a leader, or a misspelled topic.
-    pub(crate) async fn explain_failure(&self, error: anyhow::Error, topic: &str, world: &World) -> anyhow::Error {
+    pub(crate) async fn explain_failure(
+        &self,
+        error: anyhow::Error,
+        topic: &str,
+        world: &World,
+    ) -> anyhow::Error {
         use ProblemKind::{NotFound, OutcomeUnknown, Unavailable};
-        let Some(&Problem { kind: kind @ (NotFound | Unavailable | OutcomeUnknown), .. }) = error.downcast_ref() else { return error };
+        let Some(&Problem { kind: kind @ (NotFound | Unavailable | OutcomeUnknown), .. }) =
+            error.downcast_ref()
+        else {
+            return error;
+        };
         let Some(service) = self.service(world).await else { return error };
         match outage::describe(&service).await {
             Some(outage) if kind == OutcomeUnknown => kind.with(format!("{outage}\n{error:#}")).into(),
             // A member's own error may name a leader that is long gone.
             Some(outage) => Unavailable.with(outage).into(),
-            None if kind == NotFound && let Some(suggestion) = Box::pin(self.suggestion(topic, world)).await => {
+            None if kind == NotFound
+                && let Some(suggestion) = Box::pin(self.suggestion(topic, world)).await =>
+            {
                 kind.with(format!("there is no topic {topic}{suggestion}")).into()
             }
             None => error,

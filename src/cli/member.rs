@@ -266,7 +266,8 @@ fn print_members(members: &[MemberEntry]) -> anyhow::Result<()> {
     print_line(format_args!("{node:<5} {role:<role_width$} {votes:<8}{behind:<8} {raft:<width$}  admin"))?;
     for member @ MemberEntry { id, raft, role, voter, online, lag, .. } in members {
         let role = if *online == Some(false) { "down" } else { role };
-        let behind = lag.filter(|_| *online != Some(false)).map_or_else(|| "-".to_owned(), |lag| lag.to_string());
+        let behind =
+            lag.filter(|_| *online != Some(false)).map_or_else(|| "-".to_owned(), |lag| lag.to_string());
         let (votes, admin) =
             (if *voter { "yes" } else { "no" }, member.admin_address().unwrap_or("-".to_owned()));
         print_line(format_args!(

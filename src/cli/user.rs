@@ -5,9 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use raftmq_message::matched_texts::EARLIER_RELEASE;
 use raftmq_access::{check_secret, check_user_name, read_acl_file};
 use raftmq_api::*;
+use raftmq_message::matched_texts::EARLIER_RELEASE;
 use raftmq_world::{Credentials, World};
 use serde_json::json;
 

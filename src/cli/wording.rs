@@ -20,7 +20,8 @@ const SYNONYMS: [&[&str]; 9] = [
 pub(super) const HELP_ALL: &str = "--help-all";
 /// These commands accept every setting of a broker, and their help shows only these flags.
 const SHORT_HELPS: [(&str, &[&str]); 4] = [
-("config check", &["json", "config"]),("config show", &["json", "config"]),
+    ("config check", &["json", "config"]),
+    ("config show", &["json", "config"]),
     ("dev", &["port_offset", "secure", "config", "dir", "listen", "advertise", "admin", "namesrv_listen"]),
     ("doctor", &["report", "log_file", "json", "config"]),
 ];
@@ -37,7 +38,8 @@ pub(super) fn with_synonyms(command: Command) -> Command {
     for subcommand in command.get_subcommands() {
         taken.extend(subcommand.get_all_aliases().chain([subcommand.get_name()]).map(str::to_owned));
     }
-    let command = command.mut_args(|flag| if flag.get_long() == Some("preview") { flag.alias("dry-run") } else { flag });
+    let command = command
+        .mut_args(|flag| if flag.get_long() == Some("preview") { flag.alias("dry-run") } else { flag });
     command.mut_subcommands(|subcommand| {
         let words = SYNONYMS
             .iter()
@@ -62,12 +64,18 @@ pub(super) fn with_short_helps(root: Command, shows_all: bool) -> Command {
             help_all.help("Print help, including all settings of a node that this command also accepts");
         // Hidden flags would otherwise give `--help` the long layout, with three lines for each flag.
         let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).help("Print help");
-        let change = |command: Command| command.mut_args(shorten).disable_help_flag(true).arg(help).arg(help_all);
+        let change =
+            |command: Command| command.mut_args(shorten).disable_help_flag(true).arg(help).arg(help_all);
         match name.split_once(' ') {
-            Some((noun, verb)) => root.mut_subcommand(noun, |noun| noun.mut_subcommand(verb, |verb| {
-                let about = verb.get_long_about().or(verb.get_about()).cloned().unwrap_or_default();
-                change(verb.help_template("{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}").before_help(about))
-            })),
+            Some((noun, verb)) => root.mut_subcommand(noun, |noun| {
+                noun.mut_subcommand(verb, |verb| {
+                    let about = verb.get_long_about().or(verb.get_about()).cloned().unwrap_or_default();
+                    change(
+                        verb.help_template("{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}")
+                            .before_help(about),
+                    )
+                })
+            }),
             None => root.mut_subcommand(name, change),
         }
     })
@@ -124,7 +132,7 @@ mod tests {
             ("topic rm Orders", "topic delete Orders"),
             ("user rm shop", "user remove shop"),
             ("context ls", "context list"),
-("group reset g t --to 1h --dry-run", "group reset g t --to 1h --preview"),
+            ("group reset g t --to 1h --dry-run", "group reset g t --to 1h --preview"),
         ] {
             assert_eq!(parse(typed).unwrap(), parse(meant).unwrap());
         }

@@ -57,7 +57,8 @@ impl Replica {
             node_id: group.config().node_id,
             group,
             state,
-            stopping: AtomicBool::new(false),new_events: watch::Sender::default(),
+            stopping: AtomicBool::new(false),
+            new_events: watch::Sender::default(),
             latest_term: LatestTerm::default(),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use raftmq_message::matched_texts::{EARLIER_RELEASE, OUTCOME_FIELD, is_outcome_unknown};
 use raftmq_api::language::Language;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
@@ -11,6 +10,7 @@ use raftmq_broker::metadata::Definition;
 use raftmq_broker::observe::tasks::Stall;
 use raftmq_broker::state::{HandoverCommand, JournalEntry, Record, Reshaping, Spread, Stage, Topic};
 use raftmq_message::kv::Namespaces;
+use raftmq_message::matched_texts::{EARLIER_RELEASE, OUTCOME_FIELD, is_outcome_unknown};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::{Command, Ext};
 use serde::{Deserialize, Serialize};
@@ -251,8 +251,10 @@ impl Answer {
         let remark = answer.remark.unwrap_or_default();
         match answer.code {
             response::SUCCESS => Self::read(address, &answer.body),
-            _ if is_outcome_unknown(answer.ext.get(OUTCOME_FIELD.0).as_deref(), &remark) => Err(ProblemKind::OutcomeUnknown.with(remark)),
-code => Err(Self::refusal(address, code, &remark)),
+            _ if is_outcome_unknown(answer.ext.get(OUTCOME_FIELD.0).as_deref(), &remark) => {
+                Err(ProblemKind::OutcomeUnknown.with(remark))
+            }
+            code => Err(Self::refusal(address, code, &remark)),
         }
     }
 

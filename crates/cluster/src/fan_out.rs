@@ -2,9 +2,9 @@
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raftmq_message::matched_texts::PARTLY_MADE;
 use raftmq_api::tr;
 use raftmq_api::{Problem, ProblemKind, split_answer};
+use raftmq_message::matched_texts::PARTLY_MADE;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ impl<'a> FanOut<'a> {
         let fan_out =
             Self { brokers, directory: brokers.directory(is_action).await, warnings: Mutex::default() };
         if !fan_out.directory.is_complete {
-            fan_out.warn(tr!("answer-no-name-server-has-answered"));
+            fan_out.warn(tr!("answer-name-servers-silent"));
         }
         fan_out
     }
@@ -94,7 +94,7 @@ impl<'a> FanOut<'a> {
                     .own_member(&self.directory, name)
                     .is_some_and(|member| may_be_outdated(&member))
             {
-                self.warn(tr!("answer-figures-of-may-be-outdated", name));
+                self.warn(tr!("answer-stale-figures", name));
             }
         }
         let is_fatal = |(_, problem): &(&str, Problem)| {
@@ -105,7 +105,7 @@ impl<'a> FanOut<'a> {
             return Err(failure_of(&failures, &done.collect::<Vec<_>>()));
         }
         for (name, problem) in failures {
-            self.warn(tr!("answer-part-of-is-missing", name, problem));
+            self.warn(tr!("answer-broker-omitted", name, problem));
         }
         skipped.filter(|_| parts.is_empty()).map_or(Ok(parts), Err)
     }

@@ -54,11 +54,14 @@ pub(crate) fn serve_client(context: &Arc<GroupContext>, groups: LocalGroups, acc
                 Box::pin(grpc::connection::serve(context, Entrance::OwnPort(groups), stream, state)).await;
             }
             Ok((mut stream, Protocol::Uplink)) => {
-                let greeting = Box::pin(timeout(GREETING_TIME_MAX, Greeting::accept(&context, &mut stream))).await;
+                let greeting =
+                    Box::pin(timeout(GREETING_TIME_MAX, Greeting::accept(&context, &mut stream))).await;
                 drop(permit);
                 drop(claim);
                 match greeting.unwrap_or_else(|late| Err(late.into())) {
-                    Ok((greeting, client)) => Box::pin(serve_uplink(context, groups, stream, greeting, client)).await,
+                    Ok((greeting, client)) => {
+                        Box::pin(serve_uplink(context, groups, stream, greeting, client)).await
+                    }
                     Err(error) => tracing::debug!(%peer, %error, "an uplink is refused"),
                 }
             }
@@ -76,8 +79,8 @@ async fn serve_uplink(
     context: Arc<GroupContext>,
     groups: LocalGroups,
     stream: Stream,
- greeting: Greeting,
- peer: SocketAddr,
+    greeting: Greeting,
+    peer: SocketAddr,
 ) {
     let process = context.process.clone();
     if let Some(_permit) = process.connection_limit.try_admit(peer)

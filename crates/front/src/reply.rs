@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
-use raftmq_message::matched_texts::{OUTCOME_FIELD, is_outcome_unknown};
 use raftmq_broker::metadata::{AttributeError, MetadataError};
 use raftmq_broker::{ChildError, Error, LimitReached, NotServing};
+use raftmq_message::matched_texts::{OUTCOME_FIELD, is_outcome_unknown};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::encode::{encode_command, write_response};
 use raftmq_remoting::fastjson::{self, BodyError};
@@ -137,7 +137,8 @@ impl Refusal {
             response::SUCCESS => Ok(answer),
             code => {
                 let refusal = Self::new(code, answer.remark.unwrap_or_default());
-                let is_unknown = is_outcome_unknown(answer.ext.get(OUTCOME_FIELD.0).as_deref(), &refusal.remark);
+                let is_unknown =
+                    is_outcome_unknown(answer.ext.get(OUTCOME_FIELD.0).as_deref(), &refusal.remark);
                 Err(if is_unknown { refusal.because(RefusalReason::OutcomeUnknown) } else { refusal })
             }
         }
@@ -367,7 +368,9 @@ mod tests {
     fn unknown_outcome_keeps_its_reason_between_nodes() {
         let timeout = Error::OutcomeUnknown("not committed in 3s".to_owned());
         let reworded = Refusal::unavailable("perhaps").because(RefusalReason::OutcomeUnknown);
-for sent in [reworded, Refusal::leader_gone(), timeout.into(), Refusal::unavailable("this node is stopping")] {
+        for sent in
+            [reworded, Refusal::leader_gone(), timeout.into(), Refusal::unavailable("this node is stopping")]
+        {
             let mut out = BytesMut::new();
             sent.write(&mut out, Command::request(21, Ext::new()).serialization, 7);
             assert_eq!(Refusal::check(read(out)).unwrap_err(), sent);
@@ -390,7 +393,11 @@ for sent in [reworded, Refusal::leader_gone(), timeout.into(), Refusal::unavaila
             assert!(refusal.remark.starts_with(start), "{refusal:?}");
         }
         assert!(is_outcome_unknown(None, &Refusal::leader_gone().remark));
-        assert!(Error::NoSendQueue { queue_id: 1, topic: String::new(), queues: 1 }.to_string().contains(NO_SUCH_QUEUE));
+        assert!(
+            Error::NoSendQueue { queue_id: 1, topic: String::new(), queues: 1 }
+                .to_string()
+                .contains(NO_SUCH_QUEUE)
+        );
         assert!(Error::InvalidDeliveryTime(1).to_string().contains(DELAY_TOO_LONG));
     }
 

@@ -14,9 +14,9 @@ use raftmq_store::{EntryId, FlushMode, Store};
 use raftmq_world::Clock;
 use tokio::sync::watch;
 
-use crate::network::last_leader::LastLeader;
 use crate::api::RoleState;
 use crate::group_id::GroupId;
+use crate::network::last_leader::LastLeader;
 use crate::network::name_claim::NameClaim;
 use crate::state::last_send::LastSend;
 use crate::state::member_identity::{MemberIdentity, node_of};
@@ -242,7 +242,8 @@ impl PeerRegistry {
             known_peers: RwLock::default(),
             progress: OnceLock::new(),
             join_requests: Mutex::default(),
-            leader_contact: Mutex::default(),last_leader: LastLeader::default(),
+            leader_contact: Mutex::default(),
+            last_leader: LastLeader::default(),
             copies: Mutex::default(),
             active_role: Mutex::default(),
             last_send: LastSend::default(),

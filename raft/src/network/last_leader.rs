@@ -14,7 +14,10 @@ enum Known {
     #[default]
     Nobody,
     /// `handed_over` is the time at which that leader began a transfer.
-    Other { vote: Vote, handed_over: Option<Instant> },
+    Other {
+        vote: Vote,
+        handed_over: Option<Instant>,
+    },
     Own,
 }
 

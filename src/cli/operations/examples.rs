@@ -95,7 +95,7 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("End a lane", "group change billing-canary --end-lane", ""),
     ("Limit the rate of a consumer group", "group change billing --rate-limit 200", ""),
     ("Pause a consumer group", "group pause billing", ""),
-("Resume a consumer group", "group resume billing", ""),
+    ("Resume a consumer group", "group resume billing", ""),
     ("Drain one consumer", "group change billing --drain 10.0.0.7@4711", ""),
     ("Discard deferred messages after an application's rollback", "group discard-deferred billing", ""),
     ("Stop waiting for broadcasting consumers that have stopped", "group forget-stopped caches", ""),

@@ -136,9 +136,13 @@ pub(crate) enum GroupVerb {
     Create(CreateGroup),
     Change(ChangeGroup),
     /// Stop delivering messages to a consumer group; short for `group change --paused true`
-    Pause { group: String },
+    Pause {
+        group: String,
+    },
     /// Deliver messages to a paused consumer group again
-    Resume { group: String },
+    Resume {
+        group: String,
+    },
     /// The same as `offset reset`
     #[command(hide = true)]
     Reset(ResetArgs),
@@ -428,7 +432,7 @@ impl ClusterVerb {
         match self {
             Self::Overview(args) => args.run(addresses, world).await,
             Self::Brokers(flags) => flags.run(addresses, world).await,
-Self::Events(flags) => flags.run(addresses, world).await,
+            Self::Events(flags) => flags.run(addresses, world).await,
             Self::StepDown(flags) => flags.run(addresses, world).await,
             Self::Layout { wait, flags } => {
                 Box::pin(layout::show(&flags.operator(addresses, world)?, &flags.common, *wait)).await
@@ -495,9 +499,13 @@ pub(crate) async fn run(noun: Noun, world: World) -> anyhow::Result<()> {
                 GroupVerb::Acknowledge(lease) => lease.request(LeaseEnd::Acknowledge)?,
                 GroupVerb::Create(new) => new.into(),
                 GroupVerb::Change(change) => change.into(),
-GroupVerb::Pause { group } => ChangeGroup { group, paused: Some(true), ..Default::default() }.into(),
-GroupVerb::Resume { group } => ChangeGroup { group, paused: Some(false), ..Default::default() }.into(),
-GroupVerb::Reset(reset) => reset.request()?,
+                GroupVerb::Pause { group } => {
+                    ChangeGroup { group, paused: Some(true), ..Default::default() }.into()
+                }
+                GroupVerb::Resume { group } => {
+                    ChangeGroup { group, paused: Some(false), ..Default::default() }.into()
+                }
+                GroupVerb::Reset(reset) => reset.request()?,
                 GroupVerb::DiscardDeferred(old) => old.into(),
                 GroupVerb::ForgetStopped(old) => old.into(),
                 GroupVerb::Delete(old) => old.into(),
@@ -505,7 +513,7 @@ GroupVerb::Reset(reset) => reset.request()?,
         ),
         Noun::Offset(With { verb, common }) => match verb {
             OffsetVerb::Show { group } => return show_offsets(group, Operator::new(&common, &world)?).await,
-OffsetVerb::Reset(reset) => (common, reset.request()?),
+            OffsetVerb::Reset(reset) => (common, reset.request()?),
             OffsetVerb::Copy(copy) => (common, copy.into()),
             OffsetVerb::Delete(old) => (common, old.into()),
         },

@@ -3,11 +3,11 @@
 use std::io::{IsTerminal, Write};
 
 use clap::Args;
-use raftmq_message::matched_texts::EARLIER_RELEASE;
 use raftmq_api::table::Table;
 use raftmq_api::text::{counted, many_lines, one_line, safe_json, shortened};
 use raftmq_api::*;
 use raftmq_message::child::is_light_queue;
+use raftmq_message::matched_texts::EARLIER_RELEASE;
 use raftmq_world::World;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

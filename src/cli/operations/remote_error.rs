@@ -2,8 +2,8 @@
 //!
 //! Released nodes tell some causes only in the text of their problems. This file alone reads that text.
 
-use raftmq_message::matched_texts::{EARLIER_RELEASE, NO_OPERATION, NO_PARAMETER, PARTLY_MADE};
 use raftmq_api::{Problem, ProblemKind};
+use raftmq_message::matched_texts::{EARLIER_RELEASE, NO_OPERATION, NO_PARAMETER, PARTLY_MADE};
 
 use crate::http::client::{ExchangeError, problem_of};
 

@@ -14,7 +14,9 @@ pub(crate) async fn of_request(service: &dyn Service, request: &Request) -> Opti
     for (field, typed) in request.fields() {
         let list: Request = match &*field {
             "topic" => ListTopics::default().into(),
-            "group" if !matches!(request, Request::CreateGroup(_) | Request::CopyOffsets(_)) => ListGroups::default().into(),
+            "group" if !matches!(request, Request::CreateGroup(_) | Request::CopyOffsets(_)) => {
+                ListGroups::default().into()
+            }
             _ => continue,
         };
         let answer = timeout(PATIENCE, list.fetch_pages(service, usize::MAX, PAGES_MAX)).await.ok()?.ok()?;
@@ -39,7 +41,8 @@ mod tests {
 
     #[test]
     fn only_a_near_miss_gets_a_suggestion() {
-        let meant = ["Ordrs", "orders", "Oredrs", "Orders", "Stock", "B"].map(|typed| closest(typed, ["A", "Orders", "Orders2"].into_iter()));
+        let meant = ["Ordrs", "orders", "Oredrs", "Orders", "Stock", "B"]
+            .map(|typed| closest(typed, ["A", "Orders", "Orders2"].into_iter()));
         assert_eq!(meant, [Some("Orders"), Some("Orders"), Some("Orders"), None, None, None]);
     }
 }

@@ -70,8 +70,18 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
         .from
         .as_ref()
         .map_or(Ok(Position::First), |from| read_position("from", from, world.clock.now_ms()))?;
-    let client = args.name_servers.connect(world, &args.topic).await?;
-    let queues = client.fetch_queues(&args.topic).await.map_err(explain)?;
+    let client = args.name_servers.connect(world.clone(), &args.topic).await?;
+    let queues = match client.fetch_queues(&args.topic).await {
+        Ok(queues) => queues,
+        Err(error) => {
+            return Err(Box::pin(args.name_servers.explain_failure(
+                explain(error).into(),
+                &args.topic,
+                &world,
+            ))
+            .await);
+        }
+    };
     let unreadable = format!(
         "cannot receive messages, because topic {} has no queue that consumers have permission to read",
         args.topic

@@ -12,7 +12,6 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use raftmq_message::matched_texts::NO_SUCH_QUEUE;
 use raftmq_api::text::{counted, one_line, quoted, safe_json};
 use raftmq_api::time::parse_duration;
 use raftmq_api::{Problem, ProblemKind};
@@ -23,6 +22,7 @@ use raftmq_client::{
 };
 use raftmq_message::child::{LITE_NAME_RULE, is_lite_name};
 use raftmq_message::hash::java_hash;
+use raftmq_message::matched_texts::NO_SUCH_QUEUE;
 use raftmq_message::properties::names;
 use raftmq_world::World;
 use serde_json::json;
@@ -278,11 +278,16 @@ async fn send_all(args: &SendArgs, world: World) -> anyhow::Result<()> {
     let body = args.body.as_ref().map(SendArgs::read_body).transpose()?;
     let message =
         body.map(|body| args.message(Line { body, ..Line::default() })).transpose().map_err(invalid)?;
-    let producer = Producer::new(args.name_servers.connect(world.clone(), &args.topic).await?, args.group.as_str())?;
+    let producer =
+        Producer::new(args.name_servers.connect(world.clone(), &args.topic).await?, args.group.as_str())?;
     let producer = producer.with_timeouts(TRY_TIMEOUT, SEND_TIMEOUT).with_whole_tries();
     if let Err(ClientError::NoRoute { .. }) = producer.client().routes().get(&args.topic).await {
-        let suggestion = Box::pin(args.name_servers.suggestion(&args.topic, &world)).await.unwrap_or_default();
-        note(&format!("raftmq: the topic {} does not exist yet, so the first message creates it{suggestion}", quoted(&args.topic)));
+        let suggestion =
+            Box::pin(args.name_servers.suggestion(&args.topic, &world)).await.unwrap_or_default();
+        note(&format!(
+            "raftmq: the topic {} does not exist yet, so the first message creates it{suggestion}",
+            quoted(&args.topic)
+        ));
     }
     if let Some(message) = message {
         let sent =

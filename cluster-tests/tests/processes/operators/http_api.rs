@@ -230,6 +230,7 @@ fn every_operation_answers_as_the_description_says() {
     call("POST /copy-users", json!({ "from": "broker-b" }), 200);
     call("POST /brokers/broker-a/finish-upgrade", json!({}), 200);
     call("GET /audit", none(), 409);
+    assert!(call("GET /events", none(), 200)["items"].to_string().contains("election"));
     assert_eq!(call("GET /archive", none(), 200)["items"], json!([]));
     call("POST /archive/take-over", json!({}), 404);
 

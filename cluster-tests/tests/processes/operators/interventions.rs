@@ -336,3 +336,49 @@ fn commands_for_a_base_group_include_the_messages_of_its_lane() {
     wait_until("the dead letter", || shop.get("/groups/canary")["dead_letters"] == 1);
     shop.expect("message show Jobs broker-a/0/0", "dead in canary");
 }
+
+/// Returns the cause of a skip, or else the state.
+fn passage(shop: &Shop, group: &str, topic: &str, offset: u64) -> String {
+    let details = shop.get(&format!("/topics/{topic}/messages/broker-a/0/{offset}"));
+    let own = details["consumption"].as_array().unwrap().iter().find(|one| one["group"] == group);
+    own.and_then(|own| own["skipped"]["cause"].as_str().or(own["state"].as_str()))
+        .unwrap_or_default()
+        .to_owned()
+}
+
+#[test]
+fn timeline_tells_how_every_kind_of_popping_consumer_group_got_past_a_message() {
+    let mut shop = shop_with_jobs(&["acknowledged", "held", "unread"]);
+    for popper in POPPERS {
+        let (group, topic) = (popper.group(), popper.topic());
+        assert_eq!(popper.pop(&mut shop, 2).len(), 2);
+        wait_until("the leases", || passage(&shop, &group, "Jobs", 1) == "in_flight");
+        shop.run(&format!("group acknowledge {group} Jobs broker-a/0/0 --yes"));
+        shop.run(&format!("group reset {group} {topic} --to last --broker broker-a --yes"));
+        wait_until(&group, || {
+            [0, 1, 2].map(|offset| passage(&shop, &group, "Jobs", offset))
+                == ["acknowledged_by_operator", "skipped_by_reset", "skipped_by_reset"]
+        });
+    }
+}
+
+#[test]
+fn timeline_remembers_a_late_start_and_an_earlier_filter() {
+    let mut shop = Shop::start();
+    let commit = |shop: &mut Shop, group: &str| {
+        let fields =
+            json!({ "consumerGroup": group, "topic": "Orders", "queueId": "0", "commitOffset": "2" });
+        shop.call(0, request::UPDATE_CONSUMER_OFFSET, fields, "");
+    };
+    pull(&mut shop, "late", "Orders", 1);
+    commit(&mut shop, "late");
+    wait_until("the start", || {
+        [0, 1].map(|at| passage(&shop, "late", "Orders", at)) == ["skipped_at_start", "consumed"]
+    });
+    join(&mut shop, "picky", PUSH, "rare");
+    commit(&mut shop, "picky");
+    join(&mut shop, "picky", PUSH, "*");
+    wait_until("the new filter", || {
+        [0, 2].map(|at| passage(&shop, "picky", "Orders", at)) == ["filtered", "waiting"]
+    });
+}

@@ -147,3 +147,43 @@ fn check_sizes(shop: &Shop) {
         lines.filter_map(|line| line.strip_prefix("rocketmq_message_size_count")?.rsplit(' ').next());
     assert_eq!(counts.map(|count| count.parse::<f64>().unwrap()).sum::<f64>(), stored.get());
 }
+
+#[test]
+fn events_tell_of_a_killed_leader_and_of_a_transfer() {
+    let mut shop = Shop::start();
+    let wait_for = |shop: &Shop, text: String| {
+        wait_until(&text, || shop.get("/events?broker=broker-a")["items"].to_string().contains(&text));
+    };
+    let own = shop.get("/session")["node"].as_u64().unwrap();
+    let first = shop.get("/brokers/broker-a")["leader"].as_u64().unwrap();
+    let second = NODE_IDS.into_iter().find(|id| ![own, first].contains(id)).unwrap();
+    shop.ok("PUT /brokers/broker-a/leader", json!({ "node": second }));
+    wait_for(&shop, format!("Node {first} handed the leadership to node {second}."));
+    shop.group.kill_node(second).unwrap();
+    wait_for(&shop, format!("as node {second} stopped answering"));
+    shop.group.start_node(second).unwrap();
+    wait_for(&shop, format!("Node {second} is back after a restart"));
+    let events = shop.get("/events?broker=broker-a")["items"].take();
+    assert!(
+        events
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|one| one["cause"] == "leader-silent" && one["duration_ms"].is_u64())
+    );
+}
+
+#[test]
+fn commands_explain_common_mistakes() {
+    let shop = Shop::start();
+    for (command, status, text) in [
+        ("topic show Ordrs", 3, "did you mean \"Orders\"?"),
+        ("group show biling", 3, "did you mean \"billing\"?"),
+        ("receive Ordrs", 3, "did you mean \"Orders\"?"),
+        ("send Ordrs x", 0, "the first message creates it; did you mean \"Orders\"?"),
+        ("send Orders x --delay 400d", 2, "allows at most 366d"),
+        ("topic create Empty --queues 0", 2, "needs at least one queue"),
+    ] {
+        shop.folder.expect(&format!("{command} --addr {}", shop.address), status, text);
+    }
+}

@@ -282,3 +282,30 @@ fn broker_group_whose_write_permission_is_wiped_can_be_retired() {
     assert_eq!(call(cluster.address(1, PortKind::NameServer), &wipe).unwrap().code, 0);
     cluster.succeed(1, "cluster retire-broker broker-b --yes");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_groups_stay_although_a_broker_group_is_down_at_the_first_send_or_the_topic_was_read_only() {
+    let mut cluster = with_two_groups(Cluster::new());
+    cluster.succeed(1, "topic create Parcels --queues 1 --type fifo");
+    let client = &connect(cluster.client_address(1, 10_911)).await;
+    route(client, "Parcels", 2).await;
+    let stored_in = async |round| {
+        let attempt = async |key| code(client, Method::SendMessage, &keyed(round, key)).await;
+        let codes = futures_util::future::join_all((0..10).map(attempt)).await;
+        codes.iter().filter(|code| **code == Code::Ok).count() as u64
+    };
+    cluster.kill(4);
+    let of_a = stored_in(0).await;
+    assert!((1..10).contains(&of_a));
+    cluster.start(&[4]);
+    wait_until("the change", || cluster.run(1, "topic change Parcels --permission read --yes").0 == 0);
+    assert_eq!(stored_in(1).await, 0);
+    cluster.succeed(1, "topic change Parcels --permission both --yes");
+    for key in 0..10 {
+        store(client, &keyed(2, key)).await;
+    }
+    wait_until("the same queues", || queue_lengths(&cluster, "Parcels") == [2 * of_a, 10 - of_a]);
+    wait_until("the events", || {
+        cluster.succeed(5, "cluster events").contains("Finished: Add the broker group broker-b")
+    });
+}

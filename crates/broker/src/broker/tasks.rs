@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use raftmq_raft::Role;
 
-use crate::consume::filter_history::FilterRecorder;
-use crate::observe::event_writer::EventWriter;
 use super::Broker;
 use crate::clients::Connection;
+use crate::consume::filter_history::FilterRecorder;
 use crate::consume::lite::LiteCleaner;
 use crate::consume::pop::PopTask;
 use crate::consume::start_marks::MarkWriter;
 use crate::consume::steward::{Steward, StewardParts};
 use crate::leader::{LeaderTask, Leadership, run_while_leading};
+use crate::observe::event_writer::EventWriter;
 use crate::observe::tasks::Task;
 use crate::produce::delay::TIMER_DROP_INTERVAL;
 

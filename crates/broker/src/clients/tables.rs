@@ -41,7 +41,9 @@ impl<C: Connection> Default for ClientTables<C> {
             by_connection: HashMap::default(),
             listing: ClientListing::default(),
             memberships: AddressCounts::default(),
-            subscription_bytes: AddressCounts::default(),resubscribed: BTreeSet::new(), resubscription: Arc::default(),
+            subscription_bytes: AddressCounts::default(),
+            resubscribed: BTreeSet::new(),
+            resubscription: Arc::default(),
         }
     }
 }
@@ -112,10 +114,14 @@ impl<C: Connection> ClientTables<C> {
         let present = group.members.count();
         let Some(removed) = group.members.remove(connection) else { return false };
         group.leave_party(&removed, &mut self.subscription_bytes);
-        if group.update_running(name).is_some() {self.resubscribed.insert(name.clone());self.resubscription.notify_one();}
+        if group.update_running(name).is_some() {
+            self.resubscribed.insert(name.clone());
+            self.resubscription.notify_one();
+        }
         let must_notify = group.members.count() < present && group.shares_queues();
         if group.members.is_empty() {
-            self.consumers.remove(name);self.resubscribed.remove(name);
+            self.consumers.remove(name);
+            self.resubscribed.remove(name);
             shrink_if_sparse(&mut self.consumers);
         }
         self.forget_membership(&removed.client, membership);

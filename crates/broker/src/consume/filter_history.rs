@@ -70,8 +70,15 @@ impl<C: Connection> FilterRecorder<'_, C> {
         for (topic, filters) in self.running_filters(group) {
             if *state.offsets.skips.history(group, &topic).latest_filters() != filters {
                 let queues = 0..state.topics.get(&topic).map_or(0, |known| known.queues());
-                let cursors = queues.filter_map(|id| Some((id, self.offsets.cursor(state, group, &topic, id)?))).collect();
-                commands.extend(step_command(self.replica, group, &topic, ReadingStep::Filters { filters, cursors }));
+                let cursors = queues
+                    .filter_map(|id| Some((id, self.offsets.cursor(state, group, &topic, id)?)))
+                    .collect();
+                commands.extend(step_command(
+                    self.replica,
+                    group,
+                    &topic,
+                    ReadingStep::Filters { filters, cursors },
+                ));
             }
         }
         for command in commands {
@@ -85,12 +92,17 @@ impl<C: Connection> FilterRecorder<'_, C> {
         let mut by_topic = BTreeMap::<_, FilterTexts>::new();
         for own in parties.iter().flat_map(|party| party.all()).filter(|own| own.filter.is_ok()) {
             let data = &own.data;
-            by_topic.entry(data.topic.clone()).or_default().insert((data.expression_type.clone(), data.expression.clone()));
+            by_topic
+                .entry(data.topic.clone())
+                .or_default()
+                .insert((data.expression_type.clone(), data.expression.clone()));
         }
         for (topic, filters) in &mut by_topic {
             if parties.iter().any(|party| party.filter(topic) == Some(&Filter::All)) {
                 filters.clear();
-            } else if filters.iter().map(|(kind, expression)| kind.len() + expression.len()).sum::<usize>() > FILTER_BYTES_MAX {
+            } else if filters.iter().map(|(kind, expression)| kind.len() + expression.len()).sum::<usize>()
+                > FILTER_BYTES_MAX
+            {
                 *filters = [("UNRECORDED".to_owned(), "?".to_owned())].into();
             }
         }

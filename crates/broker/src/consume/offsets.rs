@@ -17,9 +17,9 @@ use raftmq_raft::{Change, Purpose, Role, RoleState};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::consume::skips::with_jumps;
 use crate::consume::readers::{Protocol, Readers};
 use crate::consume::retry_queues::is_retry_queue_of;
+use crate::consume::skips::with_jumps;
 use crate::error::{Error, LimitReached};
 use crate::leader::{CommitLock, Entry, Leadership, in_time};
 use crate::limits::{Limits, OFFSETS_BATCH_DELAY, OFFSETS_COMMAND_BYTES};
@@ -27,7 +27,8 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::observe::tasks::Task;
 use crate::replica::Replica;
 use crate::state::{
-    AppliedReset, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops, RETRIES_FEATURE_LEVEL, Jump, SkipCause, Span, State,
+    AppliedReset, Jump, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops,
+    RETRIES_FEATURE_LEVEL, SkipCause, Span, State,
 };
 
 /// In a replicated command, a consumer offset takes at most this many bytes besides its group and topic names. These are four
@@ -149,7 +150,14 @@ impl PendingOffsets {
     }
 
     /// Remembers where a consumer group begins to pull a queue. One that `has_position` may have begun at an earlier leader.
-    pub(crate) fn record_start(&self, group: &str, topic: &str, queue_id: u32, offset: u64, has_position: bool) {
+    pub(crate) fn record_start(
+        &self,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+        has_position: bool,
+    ) {
         if self.committed.get(group, topic, queue_id).is_some() {
             return;
         }
@@ -162,13 +170,24 @@ impl PendingOffsets {
         }
     }
 
-    fn with_late_starts(&self, mut change: Change, replica: &Replica, commits: &[OffsetCommit]) -> Result<Change, Error> {
+    fn with_late_starts(
+        &self,
+        mut change: Change,
+        replica: &Replica,
+        commits: &[OffsetCommit],
+    ) -> Result<Change, Error> {
         let mut table = self.table();
         for of_topic in commits.chunk_by(|one, next| one.group == next.group && one.topic == next.topic) {
             let OffsetCommit { group, topic, .. } = &of_topic[0];
             if !table.unpulled.is_empty() {
-                let first = of_topic.iter().filter(|commit| self.committed.get(group, topic, commit.queue_id).is_none());
-                let queues = first.map(|commit| GroupQueue { group: group.clone(), topic: topic.clone(), queue_id: commit.queue_id });
+                let first = of_topic
+                    .iter()
+                    .filter(|commit| self.committed.get(group, topic, commit.queue_id).is_none());
+                let queues = first.map(|commit| GroupQueue {
+                    group: group.clone(),
+                    topic: topic.clone(),
+                    queue_id: commit.queue_id,
+                });
                 let spans = queues.filter_map(|queue| table.unpulled.remove(&queue)).collect();
                 change = with_jumps(change, replica, group, topic, spans)?;
             }
@@ -178,7 +197,11 @@ impl PendingOffsets {
 
     /// Returns the first offset that a group has neither consumed nor popped, by its latest commit.
     pub(crate) fn cursor(&self, state: &State, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
-        state.pops.get(group, topic, queue_id).map(|leases| leases.next).or_else(|| self.get(group, topic, queue_id))
+        state
+            .pops
+            .get(group, topic, queue_id)
+            .map(|leases| leases.next)
+            .or_else(|| self.get(group, topic, queue_id))
     }
 
     /// Adds an offset to the next round of proposals, unless it is committed already.

@@ -13,7 +13,6 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
-use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
 use crate::consume::offsets::{PendingOffsets, split_resets};
@@ -21,6 +20,7 @@ use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, 
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
 use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic};
+use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
 use crate::produce::send::{FailedDelivery, MessageCopy};
@@ -491,9 +491,16 @@ impl OffsetResetter {
         for of_topic in resets.chunk_by(|one, next| one.topic == next.topic) {
             let spans = of_topic.iter().flat_map(|reset| {
                 let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
-                spans_of_reset(&self.replica, &queue, self.cursor(&queue).unwrap_or(0), reset.offset, SPANS_MAX / resets.len())
+                spans_of_reset(
+                    &self.replica,
+                    &queue,
+                    self.cursor(&queue).unwrap_or(0),
+                    reset.offset,
+                    SPANS_MAX / resets.len(),
+                )
             });
-            change = with_jumps(change, &self.replica, &of_topic[0].group, &of_topic[0].topic, spans.collect())?;
+            change =
+                with_jumps(change, &self.replica, &of_topic[0].group, &of_topic[0].topic, spans.collect())?;
         }
         Ok(change)
     }

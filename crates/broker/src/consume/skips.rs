@@ -10,13 +10,29 @@ use crate::state::{Jump, PopQueue, ReadingStep, SkipCause, SkipCommand, Skips, S
 pub(crate) const SPANS_MAX: usize = 1024;
 
 /// Returns `None` while the table records nothing.
-pub(crate) fn step_command(replica: &Replica, group: &str, topic: &str, step: ReadingStep) -> Option<SkipCommand> {
+pub(crate) fn step_command(
+    replica: &Replica,
+    group: &str,
+    topic: &str,
+    step: ReadingStep,
+) -> Option<SkipCommand> {
     let time_ms = Some(replica.group().clock().now_ms());
-    replica.state().offsets.skips.has_begun().then(|| SkipCommand::Add { group: group.to_owned(), topic: topic.to_owned(), time_ms, step })
+    replica.state().offsets.skips.has_begun().then(|| SkipCommand::Add {
+        group: group.to_owned(),
+        topic: topic.to_owned(),
+        time_ms,
+        step,
+    })
 }
 
 /// Adds the record of some jumps to the change that makes them.
-pub(crate) fn with_jumps(change: Change, replica: &Replica, group: &str, topic: &str, mut spans: Vec<Span>) -> Result<Change, Error> {
+pub(crate) fn with_jumps(
+    change: Change,
+    replica: &Replica,
+    group: &str,
+    topic: &str,
+    mut spans: Vec<Span>,
+) -> Result<Change, Error> {
     spans.retain(|span| !span.offsets.is_empty());
     let step = (!spans.is_empty()).then_some(ReadingStep::Jumps(spans));
     match step.and_then(|step| step_command(replica, group, topic, step)) {
@@ -26,7 +42,12 @@ pub(crate) fn with_jumps(change: Change, replica: &Replica, group: &str, topic: 
 }
 
 /// Returns the spans of ascending offsets. If there are more than `spans_max`, the last one covers the rest.
-pub(crate) fn spans_of(queue_id: u32, offsets: impl Iterator<Item = u64>, cause: SkipCause, spans_max: usize) -> Vec<Span> {
+pub(crate) fn spans_of(
+    queue_id: u32,
+    offsets: impl Iterator<Item = u64>,
+    cause: SkipCause,
+    spans_max: usize,
+) -> Vec<Span> {
     let mut spans: Vec<Span> = Vec::new();
     for offset in offsets {
         let is_full = spans.len() >= spans_max;
@@ -41,7 +62,13 @@ pub(crate) fn spans_of(queue_id: u32, offsets: impl Iterator<Item = u64>, cause:
 
 /// Returns the jumps of a reset from `cursor` to `target`. It ends all leases, so their messages count as skipped until they
 /// are read again.
-pub(crate) fn spans_of_reset(replica: &Replica, queue: &PopQueue, cursor: u64, target: u64, spans_max: usize) -> Vec<Span> {
+pub(crate) fn spans_of_reset(
+    replica: &Replica,
+    queue: &PopQueue,
+    cursor: u64,
+    target: u64,
+    spans_max: usize,
+) -> Vec<Span> {
     let queue_id = queue.queue_id;
     let leases = replica.state().pops.get(&queue.group, &queue.topic, queue_id);
     let leased = leases.iter().flat_map(|leases| leases.messages_from(0)).map(|(offset, _)| offset);

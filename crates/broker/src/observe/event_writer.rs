@@ -44,14 +44,20 @@ impl EventWriter<'_> {
     async fn write(&self, leadership: &Leadership) -> Result<(), Error> {
         let Self(replica) = self;
         let group = replica.group();
-        let members = group.other_nodes().into_iter().chain([replica.node_id()]).filter_map(|node| group.member_info(node));
+        let members = group
+            .other_nodes()
+            .into_iter()
+            .chain([replica.node_id()])
+            .filter_map(|node| group.member_info(node));
         let runs: Runs = members.map(|member| (member.id, (member.raft_id, member.boot.0))).collect();
         let known = replica.state().events.runs();
-        let mut events = Vec::from_iter(replica.new_events.borrow().iter().take(EVENTS_PER_CHANGE_MAX).cloned());
+        let mut events =
+            Vec::from_iter(replica.new_events.borrow().iter().take(EVENTS_PER_CHANGE_MAX).cloned());
         if events.is_empty() && runs == known {
             return Ok(());
         }
-        let restarted = runs.iter().filter(|(node, run)| known.get(node).is_some_and(|before| before != *run));
+        let restarted =
+            runs.iter().filter(|(node, run)| known.get(node).is_some_and(|before| before != *run));
         events.extend(restarted.map(|(&node, _)| (group.clock().now_ms(), Incident::Restart { node })));
         let list = EventList { events, runs };
         leadership.write(Entry::command::<Events>(Purpose::Ordinary, &list)?).await.stored()?;

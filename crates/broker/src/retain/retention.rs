@@ -429,7 +429,8 @@ impl Retention {
             }
             if let Some(full) = decision.forced_by.filter(|_| at + 1 == decision.steps.len() && !is_archived)
             {
-                log_early_deletion(full, step.end);self.replica.record_event(Incident::EarlyDeletion { full_node: Some(full.disk.node) });
+                log_early_deletion(full, step.end);
+                self.replica.record_event(Incident::EarlyDeletion { full_node: Some(full.disk.node) });
             }
         }
         group.allow_term_entries_on_full_disk(hold.as_ref().is_some_and(|hold| hold.until_leader_acts));
@@ -494,7 +495,8 @@ impl Retention {
         drop(copy_lock);
         if is_given_up {
             let reason = "messages are deleted although they are not archived, as `delete_unarchived` allows";
-            tracing::warn!(event = "early-deletion", physical_offset = end, "{reason}");self.replica.record_event(Incident::EarlyDeletion { full_node: None });
+            tracing::warn!(event = "early-deletion", physical_offset = end, "{reason}");
+            self.replica.record_event(Incident::EarlyDeletion { full_node: None });
         }
         self.add_losses(losses);
         self.forget_recalls(&mandate.leadership, recalled).await
@@ -587,7 +589,11 @@ impl Retention {
                 messages,
                 "messages expired before a consumer group consumed them"
             );
-self.replica.record_event(Incident::UnconsumedExpired { group: group.clone(), topic: topic.clone(), messages });
+            self.replica.record_event(Incident::UnconsumedExpired {
+                group: group.clone(),
+                topic: topic.clone(),
+                messages,
+            });
             let key = (group, topic);
             if status.losses.len() < UNCONSUMED_LOSSES_MAX || status.losses.contains_key(&key) {
                 *status.losses.entry(key).or_default() += messages;

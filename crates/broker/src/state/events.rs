@@ -15,18 +15,34 @@ pub(crate) const EVENTS_PER_KIND_MAX: usize = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Incident {
-    Election { leader: u64, former: Option<u64>, cause: ElectionCause, duration_ms: Option<u64> },
-    Restart { node: u64 },
+    Election {
+        leader: u64,
+        former: Option<u64>,
+        cause: ElectionCause,
+        duration_ms: Option<u64>,
+    },
+    Restart {
+        node: u64,
+    },
     /// A change of the layout has begun or ended. The operators' service writes and reads this text.
     Layout(String),
-    Reset { group: String, topic: String },
+    Reset {
+        group: String,
+        topic: String,
+    },
     /// `full_node` has the disk that forced the deletion. Without one, the messages were not archived yet.
-    EarlyDeletion { full_node: Option<u64> },
-    UnconsumedExpired { group: String, topic: String, messages: u64 },
+    EarlyDeletion {
+        full_node: Option<u64>,
+    },
+    UnconsumedExpired {
+        group: String,
+        topic: String,
+        messages: u64,
+    },
 }
 
 /// The Raft id and the number of starts of each node's member.
-pub type Runs = BTreeMap<u64, (u64, u64)>;
+pub(crate) type Runs = BTreeMap<u64, (u64, u64)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventList {
@@ -91,7 +107,8 @@ impl Table for Events {
 
 /// Adds an event, in the place of the oldest one of its kind if that kind is at its limit.
 pub(crate) fn push_event(events: &mut Vec<(i64, Incident)>, time_ms: i64, event: Incident) {
-    let mut of_kind = (0..events.len()).rev().filter(|at| discriminant(&events[*at].1) == discriminant(&event));
+    let mut of_kind =
+        (0..events.len()).rev().filter(|at| discriminant(&events[*at].1) == discriminant(&event));
     if let Some(oldest) = of_kind.nth(EVENTS_PER_KIND_MAX - 1) {
         events.remove(oldest);
     }

@@ -403,7 +403,13 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("spread put", change::<Spreads>(NamedCommand::Put(sample_spread()))),
         ("skips begun", change::<Skips>(SkipCommand::Begin { is_unread: false })),
         ("skips added", reading_step(ReadingStep::Jumps(sample_spans()))),
-        ("filters changed", reading_step(ReadingStep::Filters { filters: [("TAG".into(), "a".into())].into(), cursors: vec![(1, 2)] })),
+        (
+            "filters changed",
+            reading_step(ReadingStep::Filters {
+                filters: [("TAG".into(), "a".into())].into(),
+                cursors: vec![(1, 2)],
+            }),
+        ),
         ("events added", change::<Events>(sample_events())),
     ]
 }
@@ -413,13 +419,23 @@ fn reading_step(step: ReadingStep) -> Change {
 }
 
 fn sample_spans() -> Vec<Span> {
-    let skips = [SkipCause::Reset, SkipCause::LateStart, SkipCause::Discarded, SkipCause::Acknowledged].map(Jump::Skip);
-    skips.into_iter().chain([Jump::Unclear, Jump::Rewind]).map(|jump| Span { queue_id: 1, offsets: 2..3, jump }).collect()
+    let skips = [SkipCause::Reset, SkipCause::LateStart, SkipCause::Discarded, SkipCause::Acknowledged]
+        .map(Jump::Skip);
+    skips
+        .into_iter()
+        .chain([Jump::Unclear, Jump::Rewind])
+        .map(|jump| Span { queue_id: 1, offsets: 2..3, jump })
+        .collect()
 }
 
 fn sample_events() -> EventList {
     use raftmq_raft::ElectionCause::*;
-    let elections = [Start, Transfer, Silence, Unknown].map(|cause| Incident::Election { leader: 1, former: Some(2), cause, duration_ms: Some(3) });
+    let elections = [Start, Transfer, Silence, Unknown].map(|cause| Incident::Election {
+        leader: 1,
+        former: Some(2),
+        cause,
+        duration_ms: Some(3),
+    });
     let others = [
         Incident::Restart { node: 1 },
         Incident::Layout("{}".into()),

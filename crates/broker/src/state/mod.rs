@@ -129,6 +129,8 @@ pub(crate) use deferred::{DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL};
 pub use deferred::{Deferred, DeferredCommand};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use deployments::{ContestedFilter, Departure, Deployment, Deployments};
+pub use events::{EventList, Events, HISTORY_FEATURE_LEVEL, Incident};
+pub(crate) use events::{Runs, push_event};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub(crate) use extractors::{child_flags, may_enter_children};
 pub use group_queue::PopQueue;
@@ -165,8 +167,6 @@ pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
 pub use rescues::Rescues;
 pub use reset_floors::{FloorCommand, ResetFloors};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
-pub use events::{EventList, Events, HISTORY_FEATURE_LEVEL, Incident};
-pub(crate) use events::{Runs, push_event};
 pub(crate) use skips::{FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCommand, Span};
 pub use skips::{SkipCause, Skips};
 pub use spreads::{NextQueues, OrderKey, SentQueues, Spread, Spreads};
@@ -279,7 +279,7 @@ impl Default for State {
             journal: Arc::default(),
             records: Arc::default(),
             spreads,
-events: Arc::default(),
+            events: Arc::default(),
         }
     }
 }
@@ -351,7 +351,9 @@ impl State {
             .with(self.broadcasters.clone())
             .with(self.level_recalls.clone())
             .with(self.records.clone())
-            .with(self.spreads.clone()).with(self.offsets.skips.clone()).with(self.events.clone())
+            .with(self.spreads.clone())
+            .with(self.offsets.skips.clone())
+            .with(self.events.clone())
     }
 }
 

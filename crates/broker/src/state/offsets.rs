@@ -92,7 +92,8 @@ impl Offsets {
             deferred: Arc::new(Deferred::new(topics.clone())),
             topics,
             committed: RwLock::default(),
-            children: Arc::default(),skips: Arc::default(),
+            children: Arc::default(),
+            skips: Arc::default(),
             deletions: Arc::default(),
             resets: RwLock::default(),
             reset_count: AtomicUsize::new(0),
@@ -243,7 +244,8 @@ impl Offsets {
     pub(super) fn forget_topic(&self, topic: &str) {
         self.committed.write().remove_topic(topic);
         self.children.forget_topic(topic);
-        self.deferred.forget_topic(topic);self.skips.forget_topic(topic);
+        self.deferred.forget_topic(topic);
+        self.skips.forget_topic(topic);
         self.change_resets(|resets| resets.pending.remove_topic(topic));
     }
 
@@ -286,7 +288,8 @@ impl Table for Offsets {
             OffsetCommand::ForgetGroup(group) => {
                 self.committed.write().remove_group(&group);
                 self.children.forget_group(&group);
-                self.deferred.forget_group(&group);self.skips.forget_group(&group);
+                self.deferred.forget_group(&group);
+                self.skips.forget_group(&group);
                 self.change_resets(|resets| resets.pending.remove_group(&group));
             }
             OffsetCommand::ForgetTopic { group, topic } => {

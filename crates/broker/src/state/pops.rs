@@ -346,9 +346,15 @@ impl Table for Pops {
 
     fn apply_at(&self, command: PopCommand, physical_offset: u64) -> Result<bool, StoreError> {
         if let PopCommand::Start { group, topic, offsets } = &command {
-            let is_late = |(id, offset): &&(u32, u64)| *offset > 0 && !is_child(*id) && self.offsets.get(group, topic, *id).is_none();
+            let is_late = |(id, offset): &&(u32, u64)| {
+                *offset > 0 && !is_child(*id) && self.offsets.get(group, topic, *id).is_none()
+            };
             let jump = Jump::Skip(SkipCause::LateStart);
-            let spans = offsets.iter().filter(is_late).map(|&(queue_id, offset)| Span { queue_id, offsets: 0..offset, jump });
+            let spans = offsets.iter().filter(is_late).map(|&(queue_id, offset)| Span {
+                queue_id,
+                offsets: 0..offset,
+                jump,
+            });
             let step = ReadingStep::Jumps(spans.collect());
             self.offsets.skips.add(group, topic, RecordedStep { physical_offset, time_ms: None, step });
         }

@@ -46,17 +46,20 @@ pub struct Span {
 }
 
 /// The types and expressions of a consumer group's filters. An empty set takes every message.
-pub type FilterTexts = BTreeSet<(String, String)>;
+pub(crate) type FilterTexts = BTreeSet<(String, String)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadingStep {
     Jumps(Vec<Span>),
     /// These filters apply from the given offset of each queue on.
-    Filters { filters: FilterTexts, cursors: Vec<(u32, u64)> },
+    Filters {
+        filters: FilterTexts,
+        cursors: Vec<(u32, u64)>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordedStep {
+pub(crate) struct RecordedStep {
     pub physical_offset: u64,
     pub time_ms: Option<i64>,
     pub step: ReadingStep,
@@ -64,7 +67,7 @@ pub struct RecordedStep {
 
 /// The record of one consumer group in one topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadingHistory {
+pub(crate) struct ReadingHistory {
     /// Steps that concern the messages below this physical offset may be missing.
     pub complete_from: u64,
     /// The filters before the first step.
@@ -110,8 +113,15 @@ impl ReadingHistory {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SkipCommand {
     /// Begins the record. It covers the earlier messages too if no consumer group has read anything yet.
-    Begin { is_unread: bool },
-    Add { group: String, topic: String, time_ms: Option<i64>, step: ReadingStep },
+    Begin {
+        is_unread: bool,
+    },
+    Add {
+        group: String,
+        topic: String,
+        time_ms: Option<i64>,
+        step: ReadingStep,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,7 +198,11 @@ impl Table for Skips {
     fn apply_at(&self, command: SkipCommand, physical_offset: u64) -> Result<(), StoreError> {
         match command {
             SkipCommand::Begin { is_unread } => {
-                Arc::make_mut(&mut self.0.write()).begin.get_or_insert(if is_unread { 0 } else { physical_offset });
+                Arc::make_mut(&mut self.0.write()).begin.get_or_insert(if is_unread {
+                    0
+                } else {
+                    physical_offset
+                });
             }
             SkipCommand::Add { group, topic, time_ms, step } => {
                 self.add(&group, &topic, RecordedStep { physical_offset, time_ms, step });
@@ -221,7 +235,11 @@ mod tests {
         let table = Skips::default();
         let add = |group: u64, physical_offset| {
             let spans = vec![Span { queue_id: 0, offsets: 0..1, jump: Jump::Unclear }; 3000];
-            table.add(&group.to_string(), "T", RecordedStep { physical_offset, time_ms: None, step: ReadingStep::Jumps(spans) });
+            table.add(
+                &group.to_string(),
+                "T",
+                RecordedStep { physical_offset, time_ms: None, step: ReadingStep::Jumps(spans) },
+            );
         };
         let complete_from = || table.history("0", "T").complete_from;
         add(0, 1);

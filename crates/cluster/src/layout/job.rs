@@ -134,10 +134,10 @@ impl Job {
     pub(super) fn wait(&self) -> Option<(u64, Translated)> {
         match self {
             Self::Reshape(_, Phase::Prepare { wait_seconds }) => {
-                Some((*wait_seconds, tr_all!("layout-consumers-to-find-new-queues")))
+                Some((*wait_seconds, tr_all!("layout-wait-consumer-routes")))
             }
             Self::Reshape(_, Phase::Close { wait_seconds }) => {
-                Some((*wait_seconds, tr_all!("layout-producers-to-renew-their-routes")))
+                Some((*wait_seconds, tr_all!("layout-wait-producer-routes")))
             }
             _ => None,
         }
@@ -152,30 +152,30 @@ impl Job {
         let (reshape, phase) = match self {
             Self::Reshape(reshape, phase) => (reshape, phase),
             Self::Trim { topic, .. } => {
-                return tr!("layout-remove-old-queues-of-when", topic);
+                return tr!("layout-step-remove-queues", topic);
             }
             Self::HandOver(_) => {
-                return tr!("layout-wait-for-consumers-and-then");
+                return tr!("layout-step-empty-broker");
             }
         };
         match (phase, &reshape.aim) {
             (Phase::AddQueues, Aim::Resize { topic, .. } | Aim::Spread { topic, .. }) => {
-                tr!("layout-create-new-queues-of", topic)
+                tr!("layout-step-create-queues", topic)
             }
-            (Phase::AddQueues, _) => tr!("layout-create-topics-that-no-other"),
+            (Phase::AddQueues, _) => tr!("layout-step-create-topics"),
             (Phase::Prepare { .. }, Aim::Bequeath { .. }) => {
-                tr!("layout-mark-end-of-old-messages")
+                tr!("layout-step-mark-end-topics")
             }
             (Phase::Switch, Aim::Bequeath { heir, .. }) => {
-                tr!("layout-send-producers-of-these-topics", heir)
+                tr!("layout-step-open-heir", heir)
             }
             (Phase::Close { .. }, Aim::Bequeath { .. }) => {
-                tr!("layout-mark-start-of-new-messages")
+                tr!("layout-step-mark-start-topics")
             }
-            (Phase::Prepare { .. }, _) => tr!("layout-mark-end-of-old-messages-label"),
-            (Phase::Switch, Aim::Leave(broker)) => tr!("layout-send-producers-away-from", broker),
-            (Phase::Switch, _) => tr!("layout-send-producers-to-new-queues"),
-            (Phase::Close { .. }, _) => tr!("layout-mark-start-of-new-messages-label"),
+            (Phase::Prepare { .. }, _) => tr!("layout-step-mark-end"),
+            (Phase::Switch, Aim::Leave(broker)) => tr!("layout-step-close-broker", broker),
+            (Phase::Switch, _) => tr!("layout-step-open-queues"),
+            (Phase::Close { .. }, _) => tr!("layout-step-mark-start"),
         }
     }
 }

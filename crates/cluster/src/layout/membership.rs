@@ -114,7 +114,7 @@ impl Layout {
 
     /// Reports the broker groups that have fewer replicas than they should.
     pub fn findings(&self) -> Vec<Finding> {
-        let remedy = tr!("layout-run-raftmq-cluster-rebalance-if");
+        let remedy = tr!("layout-finding-replicas-missing-remedy");
         let mut findings = Vec::new();
         if self.running_change().is_some() {
             return findings;
@@ -122,11 +122,11 @@ impl Layout {
         for (broker, group) in self.live_groups().filter(|(_, group)| !group.nodes.is_empty()) {
             let learners = self.missing_learners(broker, group).into_iter();
             let learners =
-                learners.map(|node| tr!("layout-node-is-learner-of-but", node, home = self.home, broker));
+                learners.map(|node| tr!("layout-finding-learner-missing", node, home = self.home, broker));
             let voters = (group.former_voter_count > 0).then(|| {
                 let voters = counted(group.voter_count as u64, "voter");
                 tr!(
-                    "layout-has-and-had-before-its",
+                    "layout-finding-voters-missing",
                     broker,
                     voters,
                     former_voter_count = group.former_voter_count

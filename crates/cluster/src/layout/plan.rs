@@ -95,7 +95,7 @@ impl Survey {
             )));
         }
         let mut planner = Planner { survey: self, layout: self.layout.clone(), balance: self.balance() };
-        let lacks_archive = |node| tr!("layout-node-gets-no-replica-because", node);
+        let lacks_archive = |node| tr!("layout-note-node-without-archive", node);
         let mut notes: Vec<_> = self.nodes_without_archive().into_iter().map(lacks_archive).collect();
         let mut last_tasks = Vec::new();
         let title = match intention {
@@ -109,34 +109,32 @@ impl Survey {
             }
             Intention::AddBroker { broker, replicas, port } => {
                 planner.add_broker(broker, *replicas, *port, now_ms)?;
-                tr_all!("layout-add-broker-group", broker)
+                tr_all!("layout-title-add-broker", broker)
             }
             Intention::RetireBroker(broker) => {
                 planner.retire_broker(broker)?;
                 let task =
                     if self.memberships.contains_key(broker) { GroupTask::Retire } else { GroupTask::GiveUp };
                 last_tasks.push(Task::OfGroup(broker.clone(), task));
-                tr_all!("layout-retire-broker-group", broker)
+                tr_all!("layout-title-retire-broker", broker)
             }
             Intention::Rebalance { replicas_min } => {
                 planner.raise_replicas(*replicas_min)?;
                 last_tasks = planner.rebalance(&mut notes);
                 let leaderless =
                     self.layout.expected_groups().filter(|name| !self.memberships.contains_key(*name));
-                notes.extend(leaderless.map(|name| tr!("layout-has-no-leader-so-its", name)));
+                notes.extend(leaderless.map(|name| tr!("layout-note-leaderless-skipped", name)));
                 let down = self.layout.nodes.keys().filter(|node| !self.up.contains(node));
-                notes.extend(down.map(|node| tr!("layout-node-is-down-so-its", node)));
-                tr_all!("layout-rebalance-cluster")
+                notes.extend(down.map(|node| tr!("layout-note-node-down", node)));
+                tr_all!("layout-title-rebalance")
             }
             Intention::Decommission { node, may_lose_replicas } => {
                 last_tasks = planner.decommission(*node, *may_lose_replicas)?;
-                notes.push(tr!("layout-left-to-do-on-host", node));
+                notes.push(tr!("layout-note-host-cleanup", node));
                 let name_server = self.layout.nodes.get(node).and_then(|record| record.name_server.as_ref());
-                notes.extend(
-                    name_server.map(|address| tr!("layout-remove-name-server-from-settings", address)),
-                );
-                notes.extend(may_lose_replicas.then(|| tr!("layout-broker-group-with-fewer-than")));
-                tr_all!("layout-decommission-node", node)
+                notes.extend(name_server.map(|address| tr!("layout-note-name-server-removed", address)));
+                notes.extend(may_lose_replicas.then(|| tr!("layout-note-few-replicas")));
+                tr_all!("layout-title-decommission", node)
             }
         };
         let tasks = [planner.tasks(), last_tasks].concat();
@@ -314,7 +312,7 @@ impl Planner<'_> {
                 joining.len() + self.balance.groups.get(broker).map_or(0, |replicas| replicas.nodes.len());
             if (planned..group.former_voter_count).any(|_| self.balance.add_replica(broker).is_none()) {
                 notes.push(tr!(
-                    "layout-needs-more-nodes-to-get",
+                    "layout-note-too-few-nodes",
                     broker,
                     former_voter_count = group.former_voter_count
                 ));
@@ -395,7 +393,7 @@ impl Planner<'_> {
             let (host, _) = advertised.rsplit_once(':').filter(|_| sharing.count() > 1)?;
             let port = node.port_of(broker, self.layout.groups.get(broker)?.slot)?;
             let targets: Vec<_> = replicas.nodes.iter().map(|node| format!("node {node}")).collect();
-            Some(tr!("layout-clients-reach-at-which-has", broker, host, port, targets = targets.join(", ")))
+            Some(tr!("layout-note-forwarding", broker, host, port, targets = targets.join(", ")))
         };
         self.balance.groups.iter().filter_map(note).collect()
     }

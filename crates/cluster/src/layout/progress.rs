@@ -71,11 +71,11 @@ impl Memory {
                 return Ends(StepState::Done);
             }
             _ if let Some((_, clients)) = wait.filter(|_| now < start) => {
-                return Waits(tr_all!("layout-for-s", clients, seconds));
+                return Waits(tr_all!("layout-wait-timed", clients, seconds));
             }
             Some(JobReport::Waits(reason)) => reason,
-            Some(JobReport::Failed(problem)) => tr_all!("layout-another-attempt-after", problem),
-            None => tr_all!("layout-broker-groups"),
+            Some(JobReport::Failed(problem)) => tr_all!("layout-wait-retry", problem),
+            None => tr_all!("layout-wait-brokers"),
         };
         running.due = Some(job.clone());
         Waits(reason)
@@ -203,9 +203,9 @@ impl Round<'_> {
             (GroupTask::Add { .. }, _) if self.is_cancelled && !self.has_begun => Ends(StepState::Cancelled),
             // Without a leader, a cancelled change could never end. The layout follows the broker group afterwards.
             (_, None) if self.is_cancelled && self.is_leaderless() => Ends(StepState::Cancelled),
-            (_, None) => Waits(tr_all!("layout-leader-of", broker = self.broker)),
+            (_, None) => Waits(tr_all!("layout-wait-leader", broker = self.broker)),
             (GroupTask::Inherit, _) if self.memory.inherited.contains(self.broker) => Ends(StepState::Done),
-            (GroupTask::Inherit, _) => Acts(Action::Inherit, tr_all!("layout-copy")),
+            (GroupTask::Inherit, _) => Acts(Action::Inherit, tr_all!("layout-wait-definitions")),
             (GroupTask::Add { node, votes }, Some(membership)) => self.add(membership, *node, *votes),
             (GroupTask::Lead { node }, Some(membership)) => lead(membership, *node),
             (GroupTask::Remove { node, successor }, Some(membership)) => {
@@ -227,7 +227,7 @@ impl Round<'_> {
         self.group.retire();
         self.group.keeps_data = keeps_data;
         match self.membership {
-            Some(_) if !self.is_cancelled => Waits(tr_all!("layout-its-members-to-stop")),
+            Some(_) if !self.is_cancelled => Waits(tr_all!("layout-wait-members-stop")),
             _ => Ends(StepState::Done),
         }
     }
@@ -251,7 +251,7 @@ impl Round<'_> {
             _ => {
                 self.group.nodes.clone_from(nodes);
                 self.group.founders.clone_from(nodes);
-                Waits(tr_all!("layout-these-nodes-to-start-their"))
+                Waits(tr_all!("layout-wait-members-start"))
             }
         }
     }
@@ -270,8 +270,8 @@ impl Round<'_> {
         self.group.nodes.insert(node);
         self.group.released.remove(&node);
         let reason = match membership.is_online(node) {
-            true => tr_all!("layout-node-to-copy-log", node),
-            false => tr_all!("layout-node-to-start-its-member", node),
+            true => tr_all!("layout-wait-log-copy", node),
+            false => tr_all!("layout-wait-member-start", node),
         };
         match (votes, role) {
             (true, Some(DesiredRole::Voter)) | (false, Some(DesiredRole::Learner)) => Waits(reason),
@@ -292,11 +292,11 @@ impl Round<'_> {
         match successor {
             _ if is_replaced => {}
             _ if self.is_cancelled => return Ends(StepState::Cancelled),
-            Some(successor) => return Waits(tr_all!("layout-node-to-vote", successor)),
+            Some(successor) => return Waits(tr_all!("layout-wait-promotion", successor)),
             None => {}
         }
         if membership.leader == node {
-            return Acts(Action::StepDown(node), tr_all!("layout-another-leader"));
+            return Acts(Action::StepDown(node), tr_all!("layout-wait-leader-change"));
         }
         // A follower forwards the requests of clients that still take it for the leader.
         let led_at = self.memory.led_at.get(&(self.broker.to_owned(), node)).copied().unwrap_or_default();
@@ -304,14 +304,14 @@ impl Round<'_> {
         // A new leader has no report of the old one at first.
         let may_serve = membership.is_online(node) || self.now < led_at.saturating_add(PATIENCE);
         if membership.votes(node) && may_serve && self.now < led_at.saturating_add(drain) {
-            return Waits(tr_all!("layout-clients-to-renew-their-routes", seconds = drain.as_secs()));
+            return Waits(tr_all!("layout-wait-routes", seconds = drain.as_secs()));
         }
         self.release(membership, node, StepState::Done)
     }
 
     /// Removes a node from the broker group. The node may delete its data once the broker group has let it go.
     fn release(&mut self, membership: &Membership, node: u64, end: StepState) -> Verdict {
-        let reason = tr_all!("layout-removal-of-node", node);
+        let reason = tr_all!("layout-wait-removal", node);
         if membership.desired_roles.get(&node) != Some(&DesiredRole::Removed) {
             return Acts(Action::SetRole(node, MemberRole::Removed), reason);
         }
@@ -329,5 +329,5 @@ fn lead(membership: &Membership, node: u64) -> Verdict {
     if membership.leader == node || !membership.votes(node) || !membership.is_online(node) {
         return Ends(StepState::Done);
     }
-    Acts(Action::TransferTo(node), tr_all!("layout-node-to-take-over", node))
+    Acts(Action::TransferTo(node), tr_all!("layout-wait-leader-transfer", node))
 }

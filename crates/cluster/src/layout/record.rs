@@ -197,21 +197,21 @@ impl Task {
     pub(crate) fn describe(&self) -> String {
         let (broker, task) = match self {
             Self::OfGroup(broker, task) => (broker, task),
-            Self::Forget(node) => return tr!("layout-remove-node-from-cluster", node),
+            Self::Forget(node) => return tr!("layout-step-remove-node", node),
             Self::Job(job) => return job.describe(),
         };
         match task {
             GroupTask::Found { nodes } => {
                 let nodes: Vec<_> = nodes.iter().map(|node| tr!("cell-node", node)).collect();
-                tr!("layout-create-on", broker, nodes = nodes.join(", "))
+                tr!("layout-step-create-broker", broker, nodes = nodes.join(", "))
             }
-            GroupTask::Inherit => tr!("layout-copy-settings-and-consumer-groups", broker),
-            GroupTask::Add { node, votes: true } => tr!("layout-copy-to-node", broker, node),
-            GroupTask::Add { node, votes: false } => tr!("layout-add-node-to-as-learner", node, broker),
-            GroupTask::Lead { node } => tr!("layout-make-node-leader-of", node, broker),
-            GroupTask::Remove { node, .. } => tr!("layout-delete-replica-of-on-node", broker, node),
-            GroupTask::GiveUp => tr!("layout-give-up", broker),
-            GroupTask::Retire => tr!("layout-stop-and-delete-its-data", broker),
+            GroupTask::Inherit => tr!("layout-step-copy-definitions", broker),
+            GroupTask::Add { node, votes: true } => tr!("layout-step-copy-replica", broker, node),
+            GroupTask::Add { node, votes: false } => tr!("layout-step-add-learner", node, broker),
+            GroupTask::Lead { node } => tr!("layout-step-transfer-leader", node, broker),
+            GroupTask::Remove { node, .. } => tr!("layout-step-delete-replica", broker, node),
+            GroupTask::GiveUp => tr!("layout-step-abandon-broker", broker),
+            GroupTask::Retire => tr!("layout-step-delete-broker", broker),
         }
     }
 }

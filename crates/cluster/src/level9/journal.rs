@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_message::matched_texts::PARTLY_MADE;
 use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_message::matched_texts::PARTLY_MADE;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -58,8 +58,9 @@ pub(crate) async fn act_everywhere(
             Err(problem) if problem.kind == ProblemKind::NotFound => {}
             Err(problem) => {
                 let names = Vec::from_iter(done.into_iter().map(|(name, _)| name)).join(", ");
-                return Err(ProblemKind::OutcomeUnknown
-                    .with(format!("{name}: {problem}{PARTLY_MADE}{names}")));
+                return Err(
+                    ProblemKind::OutcomeUnknown.with(format!("{name}: {problem}{PARTLY_MADE}{names}"))
+                );
             }
         }
     }

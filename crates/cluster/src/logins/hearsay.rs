@@ -110,12 +110,14 @@ impl Hearsay {
         let is_witness_for_home =
             |(name, is_witness): (&&str, &bool)| *is_witness && peers.circle.contains(name);
         // A backup knows no broker group that was added after it, so the first member has to wait for their registrations.
-        let is_restored = peers.brokers.all_running().iter().any(|own| own.restored_ms().is_some() && !own.is_copy());
+        let is_restored =
+            peers.brokers.all_running().iter().any(|own| own.restored_ms().is_some() && !own.is_copy());
         let knows_all = !is_restored || leaders.values().any(|is_witness| *is_witness);
         Hearing {
             has_witness: leaders.contains_key(home)
                 || broker == home && leaders.iter().any(is_witness_for_home),
-            has_all_leaders: knows_all && peers.expected(&self.set).iter().all(|name| leaders.contains_key(name.as_str())),
+            has_all_leaders: knows_all
+                && peers.expected(&self.set).iter().all(|name| leaders.contains_key(name.as_str())),
         }
     }
 

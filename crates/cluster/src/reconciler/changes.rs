@@ -90,7 +90,7 @@ pub async fn act_everywhere(
     let results = join_all(listed.iter().map(|name| execute(name))).await;
     let mut results: Vec<_> = listed.iter().copied().zip(results).collect();
     for name in expected.iter().filter(|name| is_recorded(name) && !listed.contains(&name.as_str())) {
-        let absence = tr!("answer-broker-group-is-not-running", name);
+        let absence = tr!("answer-change-postponed", name);
         match changes_users(request) {
             true => results.push((name, Err(ProblemKind::Unavailable.with(absence)))),
             false => fan_out.warn(format!("{absence}.")),
@@ -168,13 +168,13 @@ pub async fn forget_separate_group(
     }
     Ok(Some(LayoutPlan {
         message: if retire.preview {
-            tr!("layout-this-is-preview")
+            tr!("layout-preview")
         } else {
-            tr!("layout-broker-group-is-forgotten", broker)
+            tr!("layout-forget-broker-done", broker)
         },
         brokers: vec![broker.clone()],
         change: None,
-        steps: vec![tr!("layout-give-up", broker)],
+        steps: vec![tr!("layout-step-abandon-broker", broker)],
         notes: Vec::new(),
     }))
 }
@@ -187,8 +187,8 @@ pub async fn behind_findings(fan_out: &FanOut<'_>, with_leader: &[&str]) -> Resu
     }
     let behind: Vec<String> = fan_out.brokers.call(&fan_out.directory, &circle.home, &Call::Behind).await?;
     let finding = |broker: String| {
-        let text = tr!("layout-has-missed-changes-of-users", broker);
-        let remedy = tr!("layout-start-its-nodes-it-gets");
+        let text = tr!("layout-finding-changes-missed", broker);
+        let remedy = tr!("layout-finding-changes-missed-remedy");
         Finding {
             broker: Some(broker),
             ..Finding::new(FindingName::ChangesMissed, Severity::Warning, text, remedy)

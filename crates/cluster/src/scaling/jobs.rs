@@ -193,10 +193,10 @@ impl Home<'_> {
         // empty only if nothing was found before, during and after the search for cargo.
         let waits_for = match before {
             Some(obstacle) => Some(obstacle),
-            None if has_copied => Some(tr_all!("layout-copies")),
+            None if has_copied => Some(tr_all!("layout-wait-copies")),
             None => obstacle(from, self.call(from, &Call::Remains).await?),
         };
-        Ok(waits_for.map(|reason| tr_all!("layout-copying-has-begun", reason)))
+        Ok(waits_for.map(|reason| tr_all!("layout-wait-while-copying", reason)))
     }
 
     /// Copies each message to a broker group that takes the sends of its topic, and records that on the old broker group.
@@ -231,26 +231,24 @@ fn first_broker(shapes: &Shapes) -> Option<&String> {
 
 fn consumption_by(laggard: &Laggard, broker: &str) -> Translated {
     match laggard {
-        Laggard::Group(group) => tr_all!("layout-consumer-group-to-catch-up", group, broker),
+        Laggard::Group(group) => tr_all!("layout-wait-group", group, broker),
         Laggard::Broadcaster { group, client_id } => {
-            tr_all!("layout-broadcasting-consumer-of-to-catch", consumer = quoted(client_id), group, broker)
+            tr_all!("layout-wait-broadcaster", consumer = quoted(client_id), group, broker)
         }
         Laggard::StoppedBroadcaster { group, client_id } => {
-            tr_all!("layout-stopped-broadcasting-consumer-of-to", consumer = quoted(client_id), group, broker)
+            tr_all!("layout-wait-stopped-broadcaster", consumer = quoted(client_id), group, broker)
         }
-        Laggard::Unknown => tr_all!("layout-broadcasting-consumers-to-register-at", broker),
+        Laggard::Unknown => tr_all!("layout-wait-broadcaster-registration", broker),
     }
 }
 
 fn obstacle(broker: &str, remains: Remains) -> Option<Translated> {
     if let Some(UnreadLiteTopic { parent, name, group }) = remains.unread_lite_topic {
-        return Some(tr_all!("layout-consumer-to-read-lite-topic", group, name, parent, broker));
+        return Some(tr_all!("layout-wait-lite-topic", group, name, parent, broker));
     }
     match remains.laggard {
         Some(laggard) => Some(consumption_by(&laggard, broker)),
-        None if remains.has_transactions => Some(tr_all!("layout-open-transactions-of-see-raftmq", broker)),
-        None => remains
-            .unread_light_queue
-            .map(|name| tr_all!("layout-consumer-to-read-light-queue", name, broker)),
+        None if remains.has_transactions => Some(tr_all!("layout-wait-transactions", broker)),
+        None => remains.unread_light_queue.map(|name| tr_all!("layout-wait-light-queue", name, broker)),
     }
 }

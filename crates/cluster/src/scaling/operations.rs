@@ -14,7 +14,7 @@ impl Home<'_> {
         let stored = match (self.read().await, self.node().layout()) {
             (Ok(stored), _) => stored,
             (Err(problem), Some(copy)) => {
-                fan_out.warn(tr!("layout-this-is-layout-that-this", problem));
+                fan_out.warn(tr!("layout-stale", problem));
                 Some(Layout::clone(&copy))
             }
             (Err(problem), None) => return Err(problem),
@@ -40,8 +40,8 @@ impl Home<'_> {
         let has_steps = !plan.tasks.is_empty();
         let described = LayoutPlan {
             message: match (has_steps, is_action) {
-                (false, _) => tr!("layout-nothing-has-to-move"),
-                (true, false) => tr!("layout-this-is-preview"),
+                (false, _) => tr!("layout-note-balanced"),
+                (true, false) => tr!("layout-preview"),
                 (true, true) => request.outcome(""),
             },
             brokers: brokers.into_iter().collect(),

@@ -37,7 +37,7 @@ impl Home<'_> {
                     }
                 };
                 if join_all(topics.iter().map(publish)).await.contains(&None) {
-                    return Ok(Some(tr_all!("layout-name-server-to-have-routes", address)));
+                    return Ok(Some(tr_all!("layout-wait-name-server", address)));
                 }
             }
         }

@@ -16,15 +16,15 @@ use crate::layout::{Aim, Job, Reshape, Survey, no_leader};
 const CLIENT_ROUTE_SECONDS: u64 = 30;
 
 fn short_wait_note(seconds: u64) -> Option<String> {
-    (seconds < CLIENT_ROUTE_SECONDS).then(|| tr!("layout-drain-is-shorter-than-routes", seconds))
+    (seconds < CLIENT_ROUTE_SECONDS).then(|| tr!("layout-note-short-drain", seconds))
 }
 
 fn single_producer_note() -> String {
-    tr!("layout-orderly-consumers-keep-order-in")
+    tr!("layout-note-order-per-producer")
 }
 
 fn broadcasters_note() -> String {
-    tr!("layout-change-also-waits-for-broadcasting")
+    tr!("layout-note-broadcasters")
 }
 
 /// The jobs with which a change begins, and what the operator should know about them.
@@ -78,7 +78,7 @@ impl Home<'_> {
             Request::RetireBroker(RetireBroker { broker, force, .. })
                 if !survey.memberships.contains_key(broker) =>
             {
-                let note = tr!("layout-has-no-leader-so-all", broker);
+                let note = tr!("layout-note-leaderless-retirement", broker);
                 force
                     .then(|| TopicPlan { jobs: Vec::new(), notes: vec![note] })
                     .ok_or_else(|| no_leader(broker))
@@ -140,7 +140,7 @@ impl Home<'_> {
             plan.jobs = reshape.jobs(adds_queues, survey.layout.route_seconds());
         }
         if !trimmed.is_empty() {
-            plan.notes.push(tr!("layout-nobody-can-read-messages-of"));
+            plan.notes.push(tr!("layout-note-removed-queues"));
             plan.notes.push(broadcasters_note());
             plan.jobs.push(Job::Trim { topic: topic.to_owned(), brokers: trimmed });
         }
@@ -171,12 +171,7 @@ impl Home<'_> {
         }
         let mut plan = TopicPlan::default();
         if let (1.., Aim::Bequeath { heir, .. }) = (moved, &bequest.aim) {
-            plan.notes.push(tr!(
-                "layout-gets-sends-of-that-only",
-                heir,
-                topics = counted(moved, "topic"),
-                broker
-            ));
+            plan.notes.push(tr!("layout-note-heir", heir, topics = counted(moved, "topic"), broker));
             plan.jobs.extend(bequest.clone().jobs(true, seconds));
         }
         if left > 0 {
@@ -187,7 +182,7 @@ impl Home<'_> {
         plan.notes.extend((left > unordered.len()).then(single_producer_note));
         plan.notes.extend(unordered.first().map(|first| {
             let topics = counted(unordered.len() as u64, "topic");
-            tr!("layout-several-broker-groups-keep-such", topics, first, window = window_note(seconds))
+            tr!("layout-note-order-shared-topics", topics, first, window = window_note(seconds))
         }));
         let Remains {
             messages,
@@ -198,18 +193,14 @@ impl Home<'_> {
             given_up_transactions,
             ..
         } = self.call(broker, &Call::Remains).await?;
-        plan.notes.push(tr!(
-            "layout-is-deleted-with-its-when",
-            broker,
-            messages = counted(messages, "message")
-        ));
+        plan.notes.push(tr!("layout-note-broker-deletion", broker, messages = counted(messages, "message")));
         // An open transaction can be given up while the change waits for it.
         if given_up_transactions > 0 || has_transactions {
             let transactions = counted(given_up_transactions, "transaction");
-            plan.notes.push(tr!("layout-given-up-transactions-are-deleted", broker, transactions));
+            plan.notes.push(tr!("layout-note-given-up-transactions", broker, transactions));
         }
-        plan.notes.extend(has_light_queues.then(|| tr!("layout-change-also-waits-for-light-queues")));
-        plan.notes.extend(has_lite_topics.then(|| tr!("layout-change-also-waits-for-lite-topics")));
+        plan.notes.extend(has_light_queues.then(|| tr!("layout-note-light-queues")));
+        plan.notes.extend(has_lite_topics.then(|| tr!("layout-note-lite-topics")));
         plan.notes.push(broadcasters_note());
         if let Some(
             Laggard::Group(group)
@@ -217,7 +208,7 @@ impl Home<'_> {
             | Laggard::StoppedBroadcaster { group, .. },
         ) = laggard
         {
-            plan.notes.push(tr!("layout-consumer-group-has-not-consumed", group));
+            plan.notes.push(tr!("layout-note-unconsumed", group));
         }
         Ok(plan)
     }
@@ -227,23 +218,23 @@ fn order_note(shapes: &Shapes, reshape: &Reshape, seconds: u64) -> String {
     let changed =
         reshape.brokers.iter().filter(|broker| shapes.after(reshape, broker) != shapes.before(broker));
     match shapes.shared_brokers(reshape)[..] {
-        _ if !reshape.keeps_order => tr!("layout-consumers-may-get-messages-of"),
+        _ if !reshape.keeps_order => tr!("layout-note-order-lost"),
         [only] => {
-            let funnel = tr!("layout-for-about-s-stores-all", seconds, only);
+            let funnel = tr!("layout-note-single-queue", seconds, only);
             let funnels = shapes.reshapings(reshape).iter().any(|(_, reshaping)| reshaping.funnels);
             let promise = match changed.collect::<Vec<_>>()[..] {
-                [broker] if broker == only => tr!("layout-orderly-consumers-keep-order-of"),
+                [broker] if broker == only => tr!("layout-note-order-kept"),
                 [_] => single_producer_note(),
                 _ => {
-                    tr!("layout-several-broker-groups-get-topic")
+                    tr!("layout-note-order-several-targets")
                 }
             };
             if funnels { promise + &funnel } else { promise }
         }
-        _ => tr!("layout-several-broker-groups-have-this", window = window_note(seconds)),
+        _ => tr!("layout-note-order-shared-topic", window = window_note(seconds)),
     }
 }
 
 fn window_note(seconds: u64) -> String {
-    tr!("layout-so-two-messages-of-key", seconds)
+    tr!("layout-note-order-window", seconds)
 }

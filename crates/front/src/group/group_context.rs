@@ -146,7 +146,7 @@ impl GroupContext {
             survey_times: SurveyTimes::default(),
             in_contact_since: Instant::now().into(),
             store_hosts: Mutex::default(),
- echoes: Echoes::default(),
+            echoes: Echoes::default(),
             late_starts: LateStarts::default(),
             lite_relay_turns: Default::default(),
             contact: tokio::sync::watch::Sender::new(Contact::Starting),

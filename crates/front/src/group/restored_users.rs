@@ -32,6 +32,8 @@ impl GroupContext {
     /// Returns true if a lookup has reached every broker group. The name servers of a restored first broker group have only
     /// just started, so its layout has to say which broker groups exist, and those that were added since need time to register.
     pub(crate) fn is_whole_cluster(&self, found: &UsersByGroup) -> bool {
-        found.is_complete() && self.process.uptime_ms() >= REGISTRATION_TIME_MS && (self.state.layout.get().is_none() || found.covers_layout)
+        found.is_complete()
+            && self.process.uptime_ms() >= REGISTRATION_TIME_MS
+            && (self.state.layout.get().is_none() || found.covers_layout)
     }
 }

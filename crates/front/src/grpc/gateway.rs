@@ -246,7 +246,8 @@ impl Trip<'_> {
     async fn candidates(&self, id: &str) -> VecDeque<String> {
         let mut names = match self.route() {
             Some(route) => {
-                let chosen = route.by_hash(id).and_then(|own| route.brokers().position(|broker| broker == own));
+                let chosen =
+                    route.by_hash(id).and_then(|own| route.brokers().position(|broker| broker == own));
                 let mut names = Vec::from_iter(route.brokers().map(str::to_owned));
                 names.rotate_left(chosen.unwrap_or(0));
                 names

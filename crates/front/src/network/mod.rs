@@ -19,10 +19,10 @@
 
 pub(crate) mod buffers;
 pub(crate) mod calls;
-pub(crate) mod echoes;
 pub(crate) mod channel;
 pub(crate) mod client_connection;
 pub(crate) mod connections;
+pub(crate) mod echoes;
 pub(crate) mod gauge;
 pub(crate) mod grpc_client;
 pub(crate) mod grpc_clients;

@@ -88,7 +88,7 @@ pub(crate) fn spawn_connection(
         forwarder: None,
         held_requests: None,
         send_backs: SendBackWatch::default(),
-second_connection: SecondConnection::default(),
+        second_connection: SecondConnection::default(),
         is_new: inherited.is_none(),
         other_protocol: None,
         journal: None,

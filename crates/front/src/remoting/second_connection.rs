@@ -47,7 +47,12 @@ pub(super) fn has_second_connection(context: &GroupContext, group: &str) -> bool
 
 impl SecondConnection {
     /// Returns true for a push consumer's commits, and for its first pull, which has the connection opened before it is needed.
-    pub(super) fn needs_proof(&mut self, context: &GroupContext, channel: &Channel, command: &Command) -> bool {
+    pub(super) fn needs_proof(
+        &mut self,
+        context: &GroupContext,
+        channel: &Channel,
+        command: &Command,
+    ) -> bool {
         if !is_old_cpp(command) || accepting_broker(channel.id) != 0 {
             return false;
         }
@@ -65,7 +70,11 @@ impl SecondConnection {
     }
 
     /// After an error the caller closes `channel`, so that the consumer goes back to its stored offsets.
-    pub(super) async fn prove(&mut self, context: &GroupContext, channel: &Channel) -> Result<(), SendBacksLost> {
+    pub(super) async fn prove(
+        &mut self,
+        context: &GroupContext,
+        channel: &Channel,
+    ) -> Result<(), SendBacksLost> {
         match probe(context, channel).await {
             Some(sender) if *self.peer.get_or_insert(sender) == sender => Ok(()),
             None if channel.is_closed() => Err(SendBacksLost),

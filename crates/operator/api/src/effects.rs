@@ -25,36 +25,36 @@ impl Request {
         Some(match self {
             Self::SetMember(change) => member_effect(change),
             Self::TransferLeadership(to) => {
-                tr!("effect-make-node-leader-of-requests", node = to.node, broker = to.broker)
+                tr!("effect-transfer-leader", node = to.node, broker = to.broker)
             }
             Self::StepDown(from) => {
-                tr!("effect-move-leadership-of-off-node", brokers = or_all(&from.broker), node = from.node)
+                tr!("effect-step-down", brokers = or_all(&from.broker), node = from.node)
             }
             Self::AddBroker(new) if !new.preview => {
-                tr!("effect-add-broker-group-to-cluster", broker = new.broker)
+                tr!("effect-add-broker", broker = new.broker)
             }
             Self::RetireBroker(old) if !old.preview => {
-                tr!("effect-empty-broker-group-stop-it", broker = old.broker)
+                tr!("effect-retire-broker", broker = old.broker)
             }
             Self::ResizeTopic(resize) if !resize.preview => tr!(
-                "effect-give-topic-on-each-of",
+                "effect-resize-topic",
                 topic = resize.topic,
                 queues = counted(resize.queues.into(), "queue")
             ),
             Self::SpreadTopic(spread) if !spread.preview => {
-                tr!("effect-give-topic-queues-on-further", topic = spread.topic)
+                tr!("effect-spread-topic", topic = spread.topic)
             }
             Self::Rebalance(rebalance) if !rebalance.preview => {
-                tr!("effect-spread-replicas-and-leaders-evenly")
+                tr!("effect-rebalance")
             }
             Self::DecommissionNode(old) if !old.preview => {
-                tr!("effect-move-all-replicas-off-node", node = old.node)
+                tr!("effect-decommission", node = old.node)
             }
             Self::CancelLayoutChange(_) => {
-                tr!("effect-cancel-running-change-of-layout")
+                tr!("effect-cancel-change")
             }
             Self::CreateTopic(new) => tr!(
-                "effect-create-topic-with-on",
+                "effect-create-topic",
                 topic = new.topic,
                 queues = counted(new.queues.unwrap_or(crate::topics::DEFAULT_QUEUES).into(), "queue"),
                 brokers = new.broker.clone().unwrap_or_else(|| tr!("effect-each-broker")),
@@ -67,128 +67,124 @@ impl Request {
             ),
             Self::ChangeTopic(change) => topic_effect(change),
             Self::DeleteTopic(old) if raftmq_message::child::is_light_queue(&old.topic) => {
-                tr!("effect-delete-with-offsets-of-its", topic = old.topic, on_broker = on(&old.broker))
+                tr!("effect-delete-light-queue", topic = old.topic, on_broker = on(&old.broker))
             }
             Self::DeleteTopic(old) if old.keep_settings => {
-                tr!("effect-delete-all-messages-of-topic", topic = old.topic, on_broker = on(&old.broker))
+                tr!("effect-empty-topic", topic = old.topic, on_broker = on(&old.broker))
             }
             Self::DeleteTopic(old) => tr!(
-                "effect-delete-topic-with-all-its",
+                "effect-delete-topic",
                 topic = old.topic,
                 on_broker = on(&old.broker),
                 remains = match old.topic.starts_with(raftmq_message::topic::DLQ_PREFIX) {
                     true => String::new(),
-                    false => tr!("effect-its-open-transactions-and-delayed"),
+                    false => tr!("effect-delete-topic-remains"),
                 }
             ),
             Self::SendMessage(new) => tr!(
-                "effect-send-message-to-topic-its",
+                "effect-send-message",
                 topic = new.topic,
-                delay =
-                    new.delay.as_ref().map(|delay| tr!("effect-with-delay-of", delay)).unwrap_or_default()
+                delay = new
+                    .delay
+                    .as_ref()
+                    .map(|delay| tr!("effect-send-message-delay", delay))
+                    .unwrap_or_default()
             ),
             Self::CreateGroup(new) => tr!(
-                "effect-create-consumer-group",
+                "effect-create-group",
                 group = new.group,
                 on_broker = on(&new.broker),
                 changes = changes([
                     list(&tr!("effect-attributes"), &new.attributes),
-                    new.lane_of.as_ref().map(|base| tr!("effect-it-is-lane-of", base)),
-                    new.lane_rule.as_ref().map(|rule| tr!("effect-its-rule-is", rule)),
+                    new.lane_of.as_ref().map(|base| tr!("effect-lane-base", base)),
+                    new.lane_rule.as_ref().map(|rule| tr!("effect-lane-rule", rule)),
                 ])
             ),
             Self::ChangeGroup(change) => tr!(
-                "effect-change-consumer-group",
+                "effect-change-group",
                 group = change.group,
                 on_broker = on(&change.broker),
                 changes = changes([
                     change.enabled.map(|on| if on {
-                        tr!("effect-it-gets-messages")
+                        tr!("effect-group-enabled-on")
                     } else {
-                        tr!("effect-it-gets-no-messages")
+                        tr!("effect-group-enabled-off")
                     }),
                     change.may_broadcast.map(|on| if on {
-                        tr!("effect-it-may-broadcast")
+                        tr!("effect-group-broadcast-on")
                     } else {
-                        tr!("effect-it-may-not-broadcast")
+                        tr!("effect-group-broadcast-off")
                     }),
-                    change.max_retries.map(|retries| tr!("effect-at-most-retries", retries)),
+                    change.max_retries.map(|retries| tr!("effect-group-max-retries", retries)),
                     change.priority_factor.map(|percent| tr!("effect-priority-factor", percent)),
                     list(&tr!("effect-attributes"), &change.attributes),
                     change.orderly.map(|on| if on {
-                        tr!("effect-grpc-consumers-get-its-messages")
+                        tr!("effect-group-orderly-on")
                     } else {
-                        tr!("effect-grpc-consumers-get-its-messages-in")
+                        tr!("effect-group-orderly-off")
                     }),
                     change.rate_limit.map(|limit| match limit {
-                        0 => tr!("effect-no-rate-limit"),
-                        _ => tr!("effect-at-most-messages-second", limit),
+                        0 => tr!("effect-group-rate-limit-off"),
+                        _ => tr!("effect-group-rate-limit", limit),
                     }),
                     change.paused.map(|on| if on {
-                        tr!("effect-it-is-paused")
+                        tr!("effect-group-paused-on")
                     } else {
-                        tr!("effect-it-is-not-paused")
+                        tr!("effect-group-paused-off")
                     }),
                     list(&tr!("effect-drain"), &change.drain),
                     list(&tr!("effect-stop-draining"), &change.undrain),
-                    change.lane_rule.as_ref().map(|rule| tr!("effect-its-rule-is", rule)),
-                    change.lane_idle_time.as_ref().map(|time| tr!("effect-its-idle-time-is", time)),
-                    change.end_lane.then(|| tr!("effect-lane-ends-for-good")),
+                    change.lane_rule.as_ref().map(|rule| tr!("effect-lane-rule", rule)),
+                    change.lane_idle_time.as_ref().map(|time| tr!("effect-lane-idle-time", time)),
+                    change.end_lane.then(|| tr!("effect-lane-end")),
                 ])
             ),
             Self::DeleteGroup(old) => {
-                tr!("effect-delete-consumer-group-with-its", group = old.group, on_broker = on(&old.broker))
+                tr!("effect-delete-group", group = old.group, on_broker = on(&old.broker))
             }
             Self::ResetOffsets(reset) if !reset.preview => reset_effect(reset),
             Self::CopyOffsets(copy) => tr!(
-                "effect-replace-offsets-of-consumer-group",
+                "effect-copy-offsets",
                 group = copy.group,
                 source = copy.source,
                 in_topic = in_topic(&copy.topic)
             ),
             Self::DeleteOffsets(old) => {
-                tr!("effect-delete-offsets-of-consumer-group", group = old.group, topic = old.topic)
+                tr!("effect-delete-offsets", group = old.group, topic = old.topic)
             }
             Self::ForgetStopped(old) => {
-                tr!("effect-forget-stopped-broadcasting-consumers-of", group = old.group)
+                tr!("effect-forget-stopped", group = old.group)
             }
-            Self::DiscardDeferred(old) => tr!(
-                "effect-discard-deferred-messages-of-consumer",
-                group = old.group,
-                in_topic = in_topic(&old.topic)
-            ),
-            Self::SetRequestMode(set) => tr!(
-                "effect-let-consumer-group-topic-consumers",
-                group = set.group,
-                mode = word_of(&set.mode),
-                topic = set.topic
-            ),
+            Self::DiscardDeferred(old) => {
+                tr!("effect-discard-deferred", group = old.group, in_topic = in_topic(&old.topic))
+            }
+            Self::SetRequestMode(set) => {
+                tr!("effect-set-mode", group = set.group, mode = word_of(&set.mode), topic = set.topic)
+            }
             Self::ResendMessage(ResendMessage { topic, broker, queue, offset })
                 if topic == TRANS_CHECK_MAX_TIME_TOPIC =>
             {
-                tr!("effect-send-message-of-transaction-that", broker, queue, offset)
+                tr!("effect-resend-given-up", broker, queue, offset)
             }
             Self::ResendMessage(ResendMessage { topic, broker, queue, offset }) => {
-                tr!("effect-send-copy-of-message-to", broker, queue, offset, topic)
+                tr!("effect-resend-message", broker, queue, offset, topic)
             }
             Self::RedeliverMessage(again) if !again.preview => redelivery_effect(again),
             Self::SkipMessage(skip) if !skip.preview => skip_effect(skip),
             Self::CancelDelayed(CancelDelayed { topic, id: Some(id), .. }) => {
-                tr!("effect-cancel-delayed-message-of-topic", id, topic)
+                tr!("effect-cancel-delayed-one", id, topic)
             }
-            Self::CancelDelayed(cancel) => tr!(
-                "effect-cancel-delayed-messages-of-topic",
-                topic = cancel.topic,
-                only_on = only_on(&cancel.broker)
-            ),
+            Self::CancelDelayed(cancel) => {
+                tr!("effect-cancel-delayed-all", topic = cancel.topic, only_on = only_on(&cancel.broker))
+            }
             Self::EndLease(end) => lease_effect(end),
             Self::ResendDeadLetters(resend) => tr!(
-                "effect-deliver-to-consumer-group-again",
+                "effect-resend-dead-letters",
                 dead_letters = match &resend.positions[..] {
                     [] if let Some(text) = &resend.containing =>
-                        tr!("effect-dead-letters-containing", text = crate::text::quoted(text)),
-                    [] if resend.all => tr!("effect-all-dead-letters-that-were"),
-                    [only] => tr!("effect-dead-letter", only),
+                        tr!("effect-dead-letters-filtered", text = crate::text::quoted(text)),
+                    [] if resend.all => tr!("effect-dead-letters-all"),
+                    [only] => tr!("effect-dead-letters-one", only),
                     several => counted(several.len() as u64, "dead letter"),
                 },
                 group = resend.group
@@ -196,36 +192,36 @@ impl Request {
             Self::EndTransaction(end) => {
                 let position = format!("{}/{}", end.broker, end.offset);
                 match end.end {
-                    TransactionEnd::Commit => tr!("effect-commit-transaction-consumers-get-its", position),
-                    TransactionEnd::Rollback => tr!("effect-roll-back-transaction-consumers-never", position),
+                    TransactionEnd::Commit => tr!("effect-commit-transaction", position),
+                    TransactionEnd::Rollback => tr!("effect-roll-back-transaction", position),
                 }
             }
             Self::ChangeSetting(change) => tr!(
-                "effect-set-to-on-value-applies",
+                "effect-set-setting",
                 key = change.key,
                 value = change.value,
                 brokers = or_all(&change.broker),
                 risk = if gives_up_unarchived(change) {
-                    tr!("effect-while-archive-is-behind-all")
+                    tr!("effect-caution-unarchived")
                 } else if self.is_risky() {
-                    tr!("effect-it-decides-when-data-is")
+                    tr!("effect-caution-deletion-setting")
                 } else {
                     String::new()
                 }
             ),
-            Self::FinishUpgrade(of) => tr!("effect-finish-upgrade-of-this-cannot", broker = of.broker),
+            Self::FinishUpgrade(of) => tr!("effect-finish-upgrade", broker = of.broker),
             Self::TakeOverArchive(of) => {
-                tr!("effect-let-delete-expired-objects-that", brokers = or_all(&of.broker))
+                tr!("effect-take-over-archive", brokers = or_all(&of.broker))
             }
             Self::PutUser(user) => user_effect(user) + &only_on(&user.broker),
             Self::DeleteUser(old) => {
-                tr!("effect-delete-user-and-close-its", name = old.name, only_on = only_on(&old.broker))
+                tr!("effect-delete-user", name = old.name, only_on = only_on(&old.broker))
             }
             Self::CopyUsers(copy) => {
-                tr!("effect-copy-users-of-with-their", from = copy.from, only_on = only_on(&copy.broker))
+                tr!("effect-copy-users", from = copy.from, only_on = only_on(&copy.broker))
             }
             Self::ImportUsers(import) => {
-                tr!("effect-import-users-and-replace-all", only_on = only_on(&import.broker))
+                tr!("effect-import-users", only_on = only_on(&import.broker))
             }
             _ => return None,
         })
@@ -235,86 +231,94 @@ impl Request {
     pub fn outcome(&self, brokers: &str) -> String {
         match self {
             _ if self.is_empty_change() => tr!("effect-nothing-given"),
-            Self::SetMember(change) => tr!("effect-has-accepted-change-of-node", brokers, node = change.node),
-            Self::TransferLeadership(to) => tr!("effect-node-leads", node = to.node, brokers),
-            Self::StepDown(from) => tr!("effect-node-no-longer-leads", node = from.node, brokers),
-            Self::CreateTopic(new) => tr!("effect-topic-is-created-on", topic = new.topic, brokers),
-            Self::ChangeTopic(change) => tr!("effect-topic-is-changed-on", topic = change.topic, brokers),
+            Self::SetMember(change) => tr!("effect-change-member-done", brokers, node = change.node),
+            Self::TransferLeadership(to) => tr!("effect-transfer-leader-done", node = to.node, brokers),
+            Self::StepDown(from) => tr!("effect-step-down-done", node = from.node, brokers),
+            Self::CreateTopic(new) => tr!("effect-create-topic-done", topic = new.topic, brokers),
+            Self::ChangeTopic(change) => tr!("effect-change-topic-done", topic = change.topic, brokers),
             Self::DeleteTopic(old) if old.keep_settings => {
-                tr!("effect-messages-of-topic-are-deleted", topic = old.topic, brokers)
+                tr!("effect-empty-topic-done", topic = old.topic, brokers)
             }
-            Self::DeleteTopic(old) => tr!("effect-topic-is-deleted-on", topic = old.topic, brokers),
-            Self::CreateGroup(new) => tr!("effect-consumer-group-is-created-on", group = new.group, brokers),
+            Self::DeleteTopic(old) => tr!("effect-delete-topic-done", topic = old.topic, brokers),
+            Self::CreateGroup(new) => tr!("effect-create-group-done", group = new.group, brokers),
             Self::ChangeGroup(change) => {
-                tr!("effect-consumer-group-is-changed-on", group = change.group, brokers)
+                tr!("effect-change-group-done", group = change.group, brokers)
             }
-            Self::DeleteGroup(old) => tr!("effect-consumer-group-is-deleted-on", group = old.group, brokers),
+            Self::DeleteGroup(old) => tr!("effect-delete-group-done", group = old.group, brokers),
             Self::CopyOffsets(copy) => {
-                tr!("effect-has-offsets-of-on", group = copy.group, source = copy.source, brokers)
+                tr!("effect-copy-offsets-done", group = copy.group, source = copy.source, brokers)
             }
             Self::DeleteOffsets(old) => {
-                tr!("effect-offsets-of-in-are-deleted", group = old.group, topic = old.topic, brokers)
+                tr!("effect-delete-offsets-done", group = old.group, topic = old.topic, brokers)
             }
             Self::ForgetStopped(old) => {
-                tr!("effect-stopped-broadcasting-consumers-of-are", group = old.group, brokers)
+                tr!("effect-forget-stopped-done", group = old.group, brokers)
             }
             Self::DiscardDeferred(old) => {
-                tr!("effect-deferred-messages-of-are-discarded", group = old.group, brokers)
+                tr!("effect-discard-deferred-done", group = old.group, brokers)
             }
             Self::SetRequestMode(set) => match set.mode {
-                RequestMode::Pull => tr!("effect-pulls-on", group = set.group, topic = set.topic, brokers),
-                RequestMode::Pop => tr!("effect-pops-on", group = set.group, topic = set.topic, brokers),
+                RequestMode::Pull => {
+                    tr!("effect-set-mode-pull-done", group = set.group, topic = set.topic, brokers)
+                }
+                RequestMode::Pop => {
+                    tr!("effect-set-mode-pop-done", group = set.group, topic = set.topic, brokers)
+                }
             },
             Self::EndLease(end) => {
                 let position = format!("{brokers}/{}/{}", end.queue, end.offset);
                 match end.end {
-                    LeaseEnd::Release => tr!("effect-message-is-released", position),
-                    LeaseEnd::Acknowledge => tr!("effect-message-is-acknowledged", position),
+                    LeaseEnd::Release => tr!("effect-release-done", position),
+                    LeaseEnd::Acknowledge => tr!("effect-acknowledge-done", position),
                 }
             }
             Self::RedeliverMessage(again) if again.preview => {
-                tr!("effect-preview-of", effect = redelivery_effect(again))
+                tr!("effect-preview", effect = redelivery_effect(again))
             }
-            Self::SkipMessage(skip) if skip.preview => tr!("effect-preview-of", effect = skip_effect(skip)),
+            Self::SkipMessage(skip) if skip.preview => tr!("effect-preview", effect = skip_effect(skip)),
             Self::RedeliverMessage(RedeliverMessage { group, queue, offset, .. }) => {
                 let position = format!("{brokers}/{queue}/{offset}");
-                tr!("effect-message-is-delivered-again", position, group)
+                tr!("effect-redeliver-done", position, group)
             }
             Self::SkipMessage(SkipMessage { group, queue, offset, .. }) => {
                 let position = format!("{brokers}/{queue}/{offset}");
-                tr!("effect-message-is-skipped", position, group)
+                tr!("effect-skip-done", position, group)
             }
             Self::EndTransaction(end) => {
                 let position = format!("{brokers}/{}", end.offset);
                 match end.end {
-                    TransactionEnd::Commit => tr!("effect-transaction-is-committed", position),
-                    TransactionEnd::Rollback => tr!("effect-transaction-is-rolled-back", position),
+                    TransactionEnd::Commit => tr!("effect-commit-transaction-done", position),
+                    TransactionEnd::Rollback => tr!("effect-roll-back-transaction-done", position),
                 }
             }
             Self::ChangeSetting(change) => {
-                tr!("effect-is-on", key = change.key, value = change.value, brokers)
+                tr!("effect-set-setting-done", key = change.key, value = change.value, brokers)
             }
-            Self::PutUser(user) => tr!("effect-user-is-stored-on", name = user.name, brokers),
-            Self::DeleteUser(old) => tr!("effect-user-is-deleted-on", name = old.name, brokers),
-            Self::ImportUsers(_) => tr!("effect-users-are-imported-on", brokers),
-            Self::CopyUsers(copy) => tr!("effect-users-of-are-stored-on", from = copy.from, brokers),
-            Self::FinishUpgrade(_) => tr!("effect-upgrade-of-is-finished", brokers),
-            Self::TakeOverArchive(_) => tr!("effect-archive-is-taken-over-on", brokers),
+            Self::PutUser(user) => tr!("effect-store-user-done", name = user.name, brokers),
+            Self::DeleteUser(old) => tr!("effect-delete-user-done", name = old.name, brokers),
+            Self::ImportUsers(_) => tr!("effect-import-users-done", brokers),
+            Self::CopyUsers(copy) => tr!("effect-copy-users-done", from = copy.from, brokers),
+            Self::FinishUpgrade(_) => tr!("effect-finish-upgrade-done", brokers),
+            Self::TakeOverArchive(_) => tr!("effect-take-over-archive-done", brokers),
             Self::AddBroker(_)
             | Self::RetireBroker(_)
             | Self::ResizeTopic(_)
             | Self::SpreadTopic(_)
             | Self::Rebalance(_)
-            | Self::DecommissionNode(_) => tr!("effect-change-has-begun-and-runs"),
-            Self::CancelLayoutChange(_) => tr!("effect-change-is-being-cancelled"),
-            _ => tr!("effect-done-on", brokers),
+            | Self::DecommissionNode(_) => tr!("effect-layout-change-started"),
+            Self::CancelLayoutChange(_) => tr!("effect-cancel-change-done"),
+            _ => tr!("effect-generic-done", brokers),
         }
     }
 
     fn is_empty_change(&self) -> bool {
         let empty: Self = match self.clone() {
-            Self::ChangeTopic(ChangeTopic { topic, broker, .. }) => ChangeTopic { topic, broker, ..Default::default() }.into(),
-            Self::ChangeGroup(ChangeGroup { group, broker, .. }) => ChangeGroup { group, broker, ..Default::default() }.into(),
+            Self::ChangeTopic(ChangeTopic { topic, broker, .. }) => {
+                ChangeTopic { topic, broker, ..Default::default() }.into()
+            }
+            Self::ChangeGroup(ChangeGroup { group, broker, .. }) => {
+                ChangeGroup { group, broker, ..Default::default() }.into()
+            }
             _ => return false,
         };
         empty.parameters() == self.parameters()
@@ -447,9 +451,9 @@ impl Reset {
     pub fn summary(&self) -> String {
         let retries = self.skipped_retries.filter(|count| *count > 0);
         let retries =
-            retries.map(|count| tr!("effect-this-includes-retries", messages = counted(count, "message")));
+            retries.map(|count| tr!("effect-reset-offsets-retries", messages = counted(count, "message")));
         tr!(
-            "effect-consumer-group-gets-again-and",
+            "effect-reset-offsets-summary",
             repeated = counted(self.repeated, "message"),
             skipped = counted(self.skipped, "message"),
             retries = retries.unwrap_or_default()
@@ -460,13 +464,13 @@ impl Reset {
 impl Resent {
     pub fn summary(&self) -> String {
         let skipped =
-            (self.skipped > 0).then(|| tr!("effect-and-skipped-that-had-been", skipped = self.skipped));
+            (self.skipped > 0).then(|| tr!("effect-resend-dead-letters-skipped", skipped = self.skipped));
         let failure = self
             .first_failure
             .as_ref()
-            .map(|first| tr!("effect-could-not-be-resent-such", failed = self.failed, first));
+            .map(|first| tr!("effect-resend-dead-letters-failed", failed = self.failed, first));
         tr!(
-            "effect-resent",
+            "effect-resend-dead-letters-done",
             dead_letters = counted(self.resent, "dead letter"),
             skipped = skipped.unwrap_or_default(),
             failure = failure.unwrap_or_default()
@@ -475,11 +479,11 @@ impl Resent {
 }
 
 fn on(broker: &Option<String>) -> String {
-    broker.as_ref().map(|broker| tr!("effect-on", broker)).unwrap_or_default()
+    broker.as_ref().map(|broker| tr!("effect-scope-broker", broker)).unwrap_or_default()
 }
 
 fn only_on(broker: &Option<String>) -> String {
-    broker.as_ref().map(|broker| tr!("effect-only-is-changed", broker)).unwrap_or_default()
+    broker.as_ref().map(|broker| tr!("effect-scope-single-broker", broker)).unwrap_or_default()
 }
 
 fn or_all(broker: &Option<String>) -> String {
@@ -487,7 +491,7 @@ fn or_all(broker: &Option<String>) -> String {
 }
 
 fn in_topic(topic: &Option<String>) -> String {
-    topic.as_ref().map(|topic| tr!("effect-in-topic", topic)).unwrap_or_default()
+    topic.as_ref().map(|topic| tr!("effect-scope-topic", topic)).unwrap_or_default()
 }
 
 fn list(name: &str, items: &[String]) -> Option<String> {
@@ -502,56 +506,58 @@ fn changes<const N: usize>(given: [Option<String>; N]) -> String {
 fn member_effect(SetMember { broker, node, role, replaces, force }: &SetMember) -> String {
     let effect = match (role, replaces) {
         (MemberRole::Removed, _) => {
-            tr!("effect-remove-node-from-it-can", node, broker)
+            tr!("effect-remove-member", node, broker)
         }
         (MemberRole::Learner, _) => {
-            tr!("effect-make-node-learner-of-it", node, broker)
+            tr!("effect-make-learner", node, broker)
         }
         (MemberRole::Voter, None) => {
-            tr!("effect-make-node-voter-of-it", node, broker)
+            tr!("effect-make-voter", node, broker)
         }
         (MemberRole::Voter, Some(old)) => {
-            tr!("effect-replace-node-of-by-node", old, broker, node)
+            tr!("effect-replace-member", old, broker, node)
         }
     };
-    if *force { effect + &tr!("effect-broker-may-stop-serving-if") } else { effect }
+    if *force { effect + &tr!("effect-caution-quorum") } else { effect }
 }
 
 fn lease_effect(EndLease { group, topic, broker, queue, offset, end }: &EndLease) -> String {
     let position = format!("{broker}/{queue}/{offset}");
     match end {
-        LeaseEnd::Release => tr!("effect-release-message-of-consumer-group", position, topic, group),
-        LeaseEnd::Acknowledge => tr!("effect-acknowledge-message-of-consumer-group", position, topic, group),
+        LeaseEnd::Release => tr!("effect-release", position, topic, group),
+        LeaseEnd::Acknowledge => tr!("effect-acknowledge", position, topic, group),
     }
 }
 
 fn skip_effect(SkipMessage { topic, broker, queue, offset, group, .. }: &SkipMessage) -> String {
     let position = format!("{broker}/{queue}/{offset}");
-    tr!("effect-skip-message-for-consumer-group", position, topic, group)
+    tr!("effect-skip", position, topic, group)
 }
 
 fn redelivery_effect(
     RedeliverMessage { topic, broker, queue, offset, group, .. }: &RedeliverMessage,
 ) -> String {
     let position = format!("{broker}/{queue}/{offset}");
-    tr!("effect-deliver-message-to-consumer-group", position, topic, group)
+    tr!("effect-redeliver", position, topic, group)
 }
 
 fn reset_effect(reset: &ResetOffsets) -> String {
     let ResetOffsets { group, topic, to, broker, queue, lite_topic, rewind_only, .. } = reset;
     let place = match (lite_topic, queue) {
-        (Some(name), _) => tr!("effect-lite-topic-of-topic", name, topic),
-        (None, Some(queue)) => tr!("effect-queue-of-topic", queue, topic),
-        (None, None) => tr!("effect-topic", topic),
+        (Some(name), _) => tr!("effect-place-lite-topic", name, topic),
+        (None, Some(queue)) => tr!("effect-place-queue", queue, topic),
+        (None, None) => tr!("effect-place-topic", topic),
     };
     let position = match to.as_str() {
-        "first" => tr!("effect-first-message"),
-        "last" | "now" if queue.is_some() || lite_topic.is_some() || *rewind_only => tr!("effect-end"),
-        "last" | "now" => tr!("effect-end-and-drop-its-retries"),
+        "first" => tr!("effect-position-start"),
+        "last" | "now" if queue.is_some() || lite_topic.is_some() || *rewind_only => {
+            tr!("effect-position-end")
+        }
+        "last" | "now" => tr!("effect-position-end-without-retries"),
         position => position.to_owned(),
     };
-    let limit = rewind_only.then(|| tr!("effect-no-offset-moves-forwards")).unwrap_or_default();
-    tr!("effect-move-offsets-of-consumer-group", group, place, on_broker = on(broker), position, limit)
+    let limit = rewind_only.then(|| tr!("effect-reset-offsets-rewind-only")).unwrap_or_default();
+    tr!("effect-reset-offsets", group, place, on_broker = on(broker), position, limit)
 }
 
 fn gives_up_unarchived(change: &ChangeSetting) -> bool {
@@ -570,9 +576,9 @@ fn topic_effect(change: &ChangeTopic) -> String {
         change.ordered.map(|on| if on { tr!("effect-ordered") } else { tr!("effect-not-ordered") }),
         list(&tr!("effect-attributes"), &change.attributes),
     ]);
-    let caution = change.read_queues.map(|_| tr!("effect-consumers-do-not-get-messages"));
-    let moved = change.write_queues.map(|_| tr!("effect-keys-may-move-to-other"));
-    let retyped = may_end_lite_topics(change).then(|| tr!("effect-if-it-has-lite-topics"));
+    let caution = change.read_queues.map(|_| tr!("effect-caution-unread-queues"));
+    let moved = change.write_queues.map(|_| tr!("effect-caution-key-order"));
+    let retyped = may_end_lite_topics(change).then(|| tr!("effect-caution-lite-topics"));
     let cautions: String = caution.into_iter().chain(moved).chain(retyped).collect();
     tr!("effect-change-topic", topic = change.topic, on_broker = on(&change.broker), given, cautions)
 }
@@ -584,12 +590,12 @@ fn user_effect(user: &PutUser) -> String {
         user.enabled.map(|on| if on { tr!("effect-enabled") } else { tr!("effect-disabled") }),
         list(&tr!("effect-allow"), &user.allow),
         list(&tr!("effect-deny"), &user.deny),
-        list(&tr!("effect-neither-permissions-nor-denials-for"), &user.revoke),
-        user.requests_per_second.map(|rate| tr!("effect-requests-second", rate)),
-        user.bytes_per_second.map(|rate| tr!("effect-bytes-second", rate)),
+        list(&tr!("effect-user-clear-rules"), &user.revoke),
+        user.requests_per_second.map(|rate| tr!("effect-user-request-rate", rate)),
+        user.bytes_per_second.map(|rate| tr!("effect-user-byte-rate", rate)),
     ]);
     match user.create {
         true => tr!("effect-create-user", name = user.name, given),
-        false => tr!("effect-change-user-its-connections-end", name = user.name, given),
+        false => tr!("effect-change-user", name = user.name, given),
     }
 }

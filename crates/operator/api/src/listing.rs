@@ -4,10 +4,10 @@ use raftmq_message::child::is_light_queue;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::events::ClusterEvent;
 use crate::archive::Archive;
 use crate::clients::Client;
 use crate::cluster::Broker;
+use crate::events::ClusterEvent;
 use crate::groups::GroupSummary;
 use crate::leases::InFlightMessage;
 use crate::lite_topics::LiteTopic;
@@ -42,7 +42,7 @@ impl Request {
         Ok(Some(match self {
             Self::ListArchives(_) => table::<Archive>(answer)?,
             Self::ListBrokers(_) => table::<Broker>(answer)?,
-Self::ListEvents(_) => table::<ClusterEvent>(answer)?,
+            Self::ListEvents(_) => table::<ClusterEvent>(answer)?,
             Self::ListTopics(_) => table::<TopicSummary>(answer)?,
             // The positions in a light queue's list are those in the topics of its messages.
             Self::ListMessages(list) if is_light_queue(&list.topic) => table::<Message>(answer)?,
@@ -128,7 +128,7 @@ Self::ListEvents(_) => table::<ClusterEvent>(answer)?,
         let mut warnings = all["warnings"].as_array().cloned().unwrap_or_default();
         if !all["after"].is_null() {
             let count = format_number(order.len() as u64);
-            warnings.push(json!(tr!("answer-only-first-items-of-this", count)));
+            warnings.push(json!(tr!("answer-sorting-truncated", count)));
         }
         let end = if self.has_pages() { first.saturating_add(items_max) } else { usize::MAX };
         let items: Vec<_> = order.iter().take(end).skip(first).map(|at| all["items"][*at].take()).collect();

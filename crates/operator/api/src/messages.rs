@@ -209,7 +209,7 @@ pub struct Sent {
 impl Sent {
     pub fn summary(&self) -> String {
         let Self { id, broker, queue, .. } = self;
-        tr!("answer-message-is-stored-for-queue", id, broker, queue)
+        tr!("answer-send-done", id, broker, queue)
     }
 }
 

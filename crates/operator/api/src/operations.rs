@@ -10,10 +10,10 @@ use serde_json::Value;
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-use crate::events::*;
 use crate::archive::*;
 use crate::clients::*;
 use crate::cluster::*;
+use crate::events::*;
 use crate::groups::*;
 use crate::interventions::*;
 use crate::layout::*;

@@ -70,7 +70,7 @@ pub struct Cancelled {
 
 impl Cancelled {
     pub fn summary(&self) -> String {
-        crate::tr!("answer-cancelled", message = crate::text::counted(self.cancelled, "message"))
+        crate::tr!("answer-cancel-delayed-done", message = crate::text::counted(self.cancelled, "message"))
     }
 }
 

@@ -28,17 +28,17 @@ impl ProblemKind {
     /// Returns the HTTP status and the title.
     pub fn describe(self) -> (u16, String) {
         match self {
-            Self::Invalid => (400, tr!("answer-request-is-invalid")),
-            Self::LoginRequired => (401, tr!("answer-login-is-required")),
-            Self::Forbidden => (403, tr!("answer-permission-is-missing")),
-            Self::NotFound => (404, tr!("answer-not-found")),
-            Self::MethodNotAllowed => (405, tr!("answer-method-is-not-allowed")),
-            Self::Exists => (409, tr!("answer-it-exists-already")),
-            Self::Refused => (409, tr!("answer-change-is-refused")),
-            Self::TooManyRequests => (429, tr!("answer-too-many-requests")),
-            Self::Failed => (500, tr!("answer-request-has-failed")),
-            Self::Unavailable => (503, tr!("answer-not-possible-at-moment")),
-            Self::OutcomeUnknown => (504, tr!("answer-outcome-is-unknown")),
+            Self::Invalid => (400, tr!("answer-title-invalid")),
+            Self::LoginRequired => (401, tr!("answer-title-unauthenticated")),
+            Self::Forbidden => (403, tr!("answer-title-forbidden")),
+            Self::NotFound => (404, tr!("answer-title-not-found")),
+            Self::MethodNotAllowed => (405, tr!("answer-title-wrong-method")),
+            Self::Exists => (409, tr!("answer-title-exists")),
+            Self::Refused => (409, tr!("answer-title-refused")),
+            Self::TooManyRequests => (429, tr!("answer-title-rate-limited")),
+            Self::Failed => (500, tr!("answer-title-failed")),
+            Self::Unavailable => (503, tr!("answer-title-unavailable")),
+            Self::OutcomeUnknown => (504, tr!("answer-title-unknown-outcome")),
         }
     }
 

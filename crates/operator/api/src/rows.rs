@@ -69,7 +69,7 @@ fn yes_no(is_true: bool) -> Cell {
 /// Returns the name of a message's state in a consumer group, unless a lane or a deferral says more.
 fn delivery_state(name: String, owner: Option<&String>, is_deferred: bool) -> String {
     match owner {
-        Some(owner) if name == name_of(&ConsumptionState::Filtered) => tr!("cell-belongs-to", owner),
+        Some(owner) if name == name_of(&ConsumptionState::Filtered) => tr!("cell-owner", owner),
         Some(lane) => tr!("cell-state-in-lane", state = delivery_state(name, None, is_deferred), lane),
         None if is_deferred => tr!("cell-deferred"),
         None => term(&name),
@@ -149,7 +149,7 @@ rows! {
         "Attributes": joined(config.attributes.iter().map(|(name, value)| format!("{name}={value}"))),
         "Retention": match config.retention_ms {
             Some(ms) => retention_cell(ms),
-            None if config.is_light_queue => Cell::Phrase(tr!("cell-that-of-each-message-topic")),
+            None if config.is_light_queue => Cell::Phrase(tr!("cell-inherited-from-topic")),
             None => unknown(),
         },
         "Only in archive": config.archived_messages.map_or(unknown(), Count),
@@ -248,7 +248,7 @@ rows! {
         "Incoming/s (1 min)": Rate(group.stored_per_second),
         "Consumed/s (1 min)": group.consumed_per_second.map_or(unknown(), Rate),
         "Time to catch up": match (group.catch_up_ms, group.summary.lag) {
-            (None, 1..) => Cell::Phrase(tr!("cell-not-in-sight")),
+            (None, 1..) => Cell::Phrase(tr!("cell-catch-up-never")),
             (ms, _) => Duration(ms.unwrap_or(0)),
         },
         "Dead letters": Cell::Link(group.summary.dead_letters.to_string(), Link::DeadLetters(group.summary.name.clone())),
@@ -306,7 +306,7 @@ rows! {
         "Position": if message.is_gone { Cell::Text(message.position()) } else { Cell::Link(message.position(), Link::Message(GetMessage {
             topic: message.topic.clone(), broker: message.broker.clone(), queue: message.queue, offset: message.offset,
         })) },
-        "Id": if message.is_gone { Cell::Phrase(tr!("cell-expired-or-deleted")) } else { Cell::text(&message.id) },
+        "Id": if message.is_gone { Cell::Phrase(tr!("cell-message-gone")) } else { Cell::text(&message.id) },
         "Stored": if message.is_gone { unknown() } else { Time(message.stored_ms) },
         "Attempts": Count(message.attempts.into()),
         "Owner": Cell::of(message.owner.as_ref(), Cell::text),
@@ -378,7 +378,8 @@ fn queue_name(broker: &str, queue: u32, child: Option<&str>) -> String {
 
 impl Consumption {
     pub fn state_cell(&self) -> Cell {
-        let name = self.skipped.map_or_else(|| name_of(&self.state), |skip| name_of(&skip.cause).replace('_', " "));
+        let name =
+            self.skipped.map_or_else(|| name_of(&self.state), |skip| name_of(&skip.cause).replace('_', " "));
         let severity = match self.state {
             ConsumptionState::Consumed => None,
             ConsumptionState::Dead => Some(Severity::Warning),
@@ -430,7 +431,7 @@ fn disk_cell(disk: &Disk) -> Cell {
     match disk.is_full {
         true => State(tr!("cell-full"), Some(Severity::Critical)),
         false => Cell::Phrase(tr!(
-            "cell-used-free",
+            "cell-disk-usage",
             percent = disk.used_percent(),
             free = format_bytes(disk.free_bytes)
         )),
@@ -513,7 +514,9 @@ impl GroupSummary {
     /// Like [`Self::state`], whose words programs read, but says so if a running consumer group lags.
     pub fn health(&self) -> Cell {
         match self.state() {
-            State(text, severity @ Some(_)) if text == tr!("cell-online") => State(tr!("cell-behind"), severity),
+            State(text, severity @ Some(_)) if text == tr!("cell-online") => {
+                State(tr!("cell-behind"), severity)
+            }
             other => other,
         }
     }

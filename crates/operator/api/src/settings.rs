@@ -77,21 +77,20 @@ pub struct Expiry {
 impl Expiry {
     /// Returns what stands in for the summary if a broker group cannot count, as while its archive is away.
     pub fn unknown() -> String {
-        tr!("answer-it-is-unknown-whether-this")
+        tr!("answer-retention-loss-unknown")
     }
 
     pub fn summary(&self) -> String {
-        let mut summary = tr!("answer-this-lets-up-to-expire", messages = counted(self.messages, "message"));
+        let mut summary = tr!("answer-retention-loss", messages = counted(self.messages, "message"));
         if let Some(at_once) = self.at_once.filter(|_| self.messages > 0) {
-            summary += &tr!("answer-it-deletes-at-once", messages = counted(at_once, "message"));
+            summary += &tr!("answer-retention-immediate-loss", messages = counted(at_once, "message"));
         }
         if let Some(in_children) = self.in_children_only.filter(|count| *count > 0) {
-            summary +=
-                &tr!("answer-lite-topics-and-light-queues", messages = counted(in_children, "message"));
+            summary += &tr!("answer-retention-lite-loss", messages = counted(in_children, "message"));
         }
         if let Some(rescues) = self.ended_rescues.filter(|count| *count > 0) {
             summary +=
-                &tr!("answer-this-can-end-rescue-of", deleted_topics = counted(rescues, "deleted topic"));
+                &tr!("answer-retention-rescue-risk", deleted_topics = counted(rescues, "deleted topic"));
         }
         summary
     }

@@ -36,7 +36,6 @@ impl Message {
     pub fn shown_topic(&self) -> &str {
         if self.is_waiting || self.is_given_up() { self.target_topic() } else { &self.topic }
     }
-
 }
 
 impl Consumption {

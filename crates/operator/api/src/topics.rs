@@ -19,7 +19,7 @@ pub const LIGHT_QUEUE_HAS_NO_SETTINGS: &str = "cannot change a light queue, beca
 
 /// Returns the consequences of creating a topic that other broker groups already have.
 pub fn spread_warning() -> String {
-    crate::tr!("answer-other-broker-groups-already-have")
+    crate::tr!("answer-create-topic-extends")
 }
 
 /// List the topics by name
@@ -101,9 +101,7 @@ impl TopicAttributes {
         for (name, value) in [(TOPIC_RETENTION, retention_ms), ("message.type", message_type)] {
             let Some(value) = value else { continue };
             if others.iter().any(|other| other.split('=').next() == Some(name)) {
-                return Err(
-                    ProblemKind::Invalid.with(crate::tr!("answer-attribute-is-given-twice-leave", name))
-                );
+                return Err(ProblemKind::Invalid.with(crate::tr!("answer-duplicate-attribute", name)));
             }
             all.push(format!("{name}={value}"));
         }

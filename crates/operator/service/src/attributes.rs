@@ -30,7 +30,7 @@ pub(crate) fn group_change(request: &ChangeGroup) -> Result<GroupChange, Problem
     let mut cleared = Vec::new();
     let idle_ms = request.lane_idle_time.as_deref().map(parse_duration_or_zero).transpose()?;
     if idle_ms.is_some_and(|ms| (1..1000).contains(&ms)) {
-        return Err(ProblemKind::Invalid.with(tr!("answer-idle-time-of-lane-has")));
+        return Err(ProblemKind::Invalid.with(tr!("answer-lane-idle-time-invalid")));
     }
     for (name, number) in [(RATE_LIMIT, request.rate_limit.map(u64::from)), (LANE_IDLE_MS, idle_ms)] {
         match number {

@@ -415,14 +415,14 @@ impl Execution<'_> {
             self.fan_out.execute::<Found>(None, Call::of(SearchMessages { limit, ..search.clone() })).await?;
         let is_complete = parts.iter().all(|(_, part)| part.is_complete);
         for failure in parts.iter().filter_map(|(_, part)| part.archive_failure.as_ref()) {
-            self.fan_out.warn(tr!("answer-archived-messages-may-match-too", failure));
+            self.fan_out.warn(tr!("answer-search-archive-failed", failure));
         }
         let readable =
             parts.into_iter().flat_map(|(_, part)| part.messages).filter(|message| caller.may_see(message));
         let mut sorted =
             combined(readable, |message| message_key(message, Direction::NewestFirst), |_, _| {});
         if !is_complete || sorted.len() > size {
-            self.fan_out.warn(tr!("answer-older-messages-may-match-too"));
+            self.fan_out.warn(tr!("answer-search-truncated"));
         }
         sorted.truncate(size);
         Ok(Page::whole(sorted))
@@ -458,7 +458,11 @@ impl Execution<'_> {
                 let state =
                     if is_guess && trace.succeeded != Some(false) { trace.state } else { known.state };
                 let skipped = known.skipped.filter(|_| trace.succeeded != Some(true));
-*known = Consumption { state: if skipped.is_some() { known.state } else { state }, skipped, ..trace };
+                *known = Consumption {
+                    state: if skipped.is_some() { known.state } else { state },
+                    skipped,
+                    ..trace
+                };
             }
         }
         details.timeline.sort_by_key(|event| event.time_ms.unwrap_or(i64::MAX));

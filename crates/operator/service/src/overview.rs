@@ -195,7 +195,7 @@ impl Reports {
                 .and_then(Result::ok);
             if answer.is_none() {
                 let address = member.address;
-                fan_out.warn(tr!("answer-member-at-has-not-answered", address));
+                fan_out.warn(tr!("answer-audit-incomplete", address));
             }
             answer
         };
@@ -222,7 +222,7 @@ async fn of_consumer_groups(fan_out: &FanOut<'_>, now_ms: i64) -> Vec<Finding> {
     let parts =
         timeout(ONLY_ANSWER_PATIENCE, fan_out.execute::<Vec<GroupSummary>>(None, Call::TroubledGroups)).await;
     if parts.is_err() {
-        fan_out.warn(tr!("answer-broker-has-not-answered-in"));
+        fan_out.warn(tr!("answer-overview-incomplete"));
     }
     let groups = parts.into_iter().flatten().flatten().flat_map(|(_, groups)| groups);
     let groups = findings::most_urgent(combined(groups, |group| group.name.clone(), Merge::absorb));

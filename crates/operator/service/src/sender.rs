@@ -56,11 +56,11 @@ impl Sender {
         let get = Call::of(GetMessage { topic, broker, queue, offset });
         let stored = fan_out.execute::<MessageDetails>(Some(&resend.broker), get).await?.remove(0).1.message;
         if !caller.may_see(&stored) {
-            return Err(ProblemKind::Forbidden.with(tr!("answer-this-message-needs-right-to")));
+            return Err(ProblemKind::Forbidden.with(tr!("answer-message-forbidden")));
         } else if !stored.can_be_resent() {
-            return Err(ProblemKind::Refused.with(tr!("answer-this-message-is-retry-dead")));
+            return Err(ProblemKind::Refused.with(tr!("answer-resend-not-original")));
         } else if stored.body.is_truncated {
-            return Err(ProblemKind::Refused.with(tr!("answer-body-is-too-large-to")));
+            return Err(ProblemKind::Refused.with(tr!("answer-resend-too-large")));
         }
         let copy = copy_of(&stored);
         let light_queues =

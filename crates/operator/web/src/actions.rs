@@ -13,12 +13,13 @@ use raftmq_api::*;
 use raftmq_message::topic::dlq_topic;
 use serde_json::Map;
 
-use crate::labels::{label_of, label_of_reset};
 use crate::findings::with_commands;
 use crate::forms::{action_url, hidden_fields};
 use crate::http::{
-    Fields, Host, body_bytes_max, cookie, header, parse_fields, read_body, refuse_other_sites, status_of, take_field,
+    Fields, Host, body_bytes_max, cookie, header, parse_fields, read_body, refuse_other_sites, status_of,
+    take_field,
 };
+use crate::labels::{label_of, label_of_reset};
 use crate::layout::{Section, View, alert, error_page, page};
 use crate::login::begin_visit;
 use crate::pickers::compose;
@@ -30,7 +31,13 @@ const NOTICE_COOKIE: &str = "raftmq_notice";
 pub(crate) const NO_NOTICE: &str = "raftmq_notice=; Path=/ui; Max-Age=0";
 const NOTICE_CHARS_MAX: usize = 400;
 /// After these errors, the form is shown again with its values.
-const CORRECTABLE: [ProblemKind; 5] = [ProblemKind::Invalid, ProblemKind::NotFound, ProblemKind::Exists, ProblemKind::Refused, ProblemKind::Unavailable];
+const CORRECTABLE: [ProblemKind; 5] = [
+    ProblemKind::Invalid,
+    ProblemKind::NotFound,
+    ProblemKind::Exists,
+    ProblemKind::Refused,
+    ProblemKind::Unavailable,
+];
 
 pub(crate) fn notice_of(head: &Parts) -> Option<String> {
     // The script's requests must not take the notice from the page that is about to load.
@@ -84,12 +91,12 @@ async fn confirm_or_execute(
         return execute(visit, action).await;
     }
     visit.service.check(&action)?;
-visit.service.validate(&action)?;
-let mut label = label_of(&action);
+    visit.service.validate(&action)?;
+    let mut label = label_of(&action);
     let preview = match &action {
         Request::ResetOffsets(request) => {
             let reset = visit.call(ResetOffsets { preview: true, ..request.clone() }).await?;
-label = label_of_reset(&reset);
+            label = label_of_reset(&reset);
             html! {
                 p.notice.warning { (reset.summary()) }
                 @if let Some(get) = only_skipped(request, &reset) { (Box::pin(messages(visit, &action, get.into())).await) }
@@ -97,7 +104,7 @@ label = label_of_reset(&reset);
             }
         }
         Request::ResendDeadLetters(resend) if !resend.all && resend.positions.is_empty() => {
-            return Err(ProblemKind::Invalid.with(tr!("ui-no-dead-letter-is-selected")));
+            return Err(ProblemKind::Invalid.with(tr!("ui-error-empty-selection")));
         }
         Request::ResendDeadLetters(resend) if !resend.all => Box::pin(dead_letters(visit, resend)).await,
         _ if let Some(query) = action.message_preview() => {
@@ -136,11 +143,15 @@ label = label_of_reset(&reset);
     };
     let content = html! {
         p.effect { (with_commands(&effect)) }
-        @for (_, ms) in action.times() { p { (tr!("ui-time-is-understood-as")) " " (crate::widgets::cell(&table::Cell::Time(ms), usize::MAX)) } }
+        @for (_, ms) in action.times() { p { (tr!("ui-confirm-time")) " " (crate::widgets::cell(&table::Cell::Time(ms), usize::MAX)) } }
         (preview)
         (confirmation(visit, &action, label))
     };
-    Ok(page(Some(visit), None, &View::new(Section::None, tr!("ui-please-confirm"), html! { div.confirmation { (content) } })))
+    Ok(page(
+        Some(visit),
+        None,
+        &View::new(Section::None, tr!("ui-confirm-title"), html! { div.confirmation { (content) } }),
+    ))
 }
 
 /// Shows the further consequences of an action that has a dry run, and fails if the action would.
@@ -204,7 +215,7 @@ async fn execute(visit: &mut Visit, action: Request) -> Result<Response, Problem
         Request::ResetOffsets(reset) => (
             {
                 let summary = visit.call(reset).await?.summary();
-                tr!("ui-offsets-are-reset", summary)
+                tr!("ui-reset-offsets-done", summary)
             },
             None,
         ),
@@ -221,11 +232,15 @@ async fn execute(visit: &mut Visit, action: Request) -> Result<Response, Problem
         Request::ResendDeadLetters(resend) => {
             let resent = visit.call(resend).await?;
             if let Some(after) = &resent.after {
-                let rest = confirmation(visit, &action.with("after", after)?, tr!("ui-resend-next-ones"));
+                let rest = confirmation(visit, &action.with("after", after)?, tr!("ui-resend-more"));
                 return Ok(page(
                     Some(visit),
                     Some(&resent.summary()),
-                    &View::new(Section::None, tr!("ui-more-dead-letters-remain"), html! { div.confirmation { (rest) } }),
+                    &View::new(
+                        Section::None,
+                        tr!("ui-resend-incomplete"),
+                        html! { div.confirmation { (rest) } },
+                    ),
                 ));
             }
             (resent.summary(), None)
@@ -233,11 +248,15 @@ async fn execute(visit: &mut Visit, action: Request) -> Result<Response, Problem
         Request::CancelDelayed(cancel) => {
             let done = visit.call(cancel).await?;
             if let Some(after) = &done.after {
-                let rest = confirmation(visit, &action.with("after", after)?, tr!("ui-cancel-next-ones"));
+                let rest = confirmation(visit, &action.with("after", after)?, tr!("ui-cancel-more"));
                 return Ok(page(
                     Some(visit),
                     Some(&done.summary()),
-                    &View::new(Section::None, tr!("ui-delayed-messages"), html! { div.confirmation { (rest) } }),
+                    &View::new(
+                        Section::None,
+                        tr!("ui-delayed-messages"),
+                        html! { div.confirmation { (rest) } },
+                    ),
                 ));
             }
             (done.summary(), None)

@@ -60,9 +60,9 @@ pub(crate) fn body(body: &Body, view: BodyView, url: Option<&str>) -> Markup {
                 }
             }
             @if (shown.len() as u64) < body.body_bytes {
-                p.hint { (tr!("ui-these-are-first-of", shown = format_bytes(shown.len() as u64), whole = format_bytes(body.body_bytes))) }
+                p.hint { (tr!("ui-body-truncated", shown = format_bytes(shown.len() as u64), whole = format_bytes(body.body_bytes))) }
             } @else if view == BodyView::Json && serde_json::from_slice::<serde::de::IgnoredAny>(shown).is_err() {
-                p.hint { (tr!("ui-this-is-not-valid-json")) }
+                p.hint { (tr!("ui-error-json")) }
             }
         }
     }

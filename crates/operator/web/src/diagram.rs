@@ -22,7 +22,12 @@ pub(crate) fn diagram(broker: &Broker) -> Markup {
         .members
         .iter()
         .map(|member| {
-            tr!("ui-node-is", node = member.node, state = member.state.label(), disk = disk_text(member))
+            tr!(
+                "ui-member-summary",
+                node = member.node,
+                state = member.state.label(),
+                disk = disk_text(member)
+            )
         })
         .collect();
     html! {

@@ -6,8 +6,8 @@ use raftmq_api::text::{name_of, one_line, word_of};
 use raftmq_api::*;
 use raftmq_message::topic::TRANS_CHECK_MAX_TIME_TOPIC;
 
-use crate::widgets::link_url;
 use crate::visit::Visit;
+use crate::widgets::link_url;
 
 impl Visit {
     /// Renders findings, the most severe first. `group` is the consumer group whose page this is.

@@ -8,9 +8,9 @@ use axum::http::Method;
 use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, any, get, on};
-use raftmq_message::matched_texts::NO_OPERATION;
 use raftmq_api::text::{quoted, safe_json};
 use raftmq_api::{API_PREFIX, GetSession, OPERATIONS, Problem, ProblemDetails, ProblemKind, Spec, openapi};
+use raftmq_message::matched_texts::NO_OPERATION;
 use serde_json::{Map, Value, json};
 
 use crate::http::{Host, body_bytes_max, header, read_body, refuse_other_sites, status_of, url_fields};

@@ -96,13 +96,13 @@ fn script_texts() -> [(&'static str, String); 9] {
     [
         ("pause", tr!("ui-pause-updates")),
         ("resume", tr!("ui-resume-updates")),
-        ("outdated", tr!("ui-figures-below-are-outdated")),
-        ("logged-out", tr!("ui-your-login-has-ended-load")),
-        ("down", tr!("ui-this-node-does-not-answer")),
-("unanswered", tr!("ui-action-unanswered")),
+        ("outdated", tr!("ui-stale-figures")),
+        ("logged-out", tr!("ui-error-session-expired")),
+        ("down", tr!("ui-error-offline")),
+        ("unanswered", tr!("ui-action-unanswered")),
         ("copied", tr!("ui-copied")),
-        ("not-copied", tr!("ui-copying-has-failed")),
-        ("gap", tr!("ui-messages-arrive-faster-than-this")),
+        ("not-copied", tr!("ui-clipboard-failed")),
+        ("gap", tr!("ui-tail-overflow")),
     ]
 }
 

@@ -107,8 +107,8 @@ impl Visit {
             div.opened {
                 @match content {
                     Some(content) => (body(content, BodyView::of(content, None), url.as_deref())),
-                    None if place.is_some() => p.hint { (tr!("ui-messages-on-this-page-are")) },
-                    None => p.hint { (tr!("ui-tag-keys-and-body-need")) },
+                    None if place.is_some() => p.hint { (tr!("ui-body-omitted")) },
+                    None => p.hint { (tr!("ui-content-forbidden")) },
                 }
                 div { (facts) @if let Some(url) = url { p { a href=(url) { (tr!("ui-timeline-and-details")) } } } }
             }

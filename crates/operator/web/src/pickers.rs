@@ -35,7 +35,7 @@ impl Choice {
             Self::Any => tr!("ui-any-time"),
             Self::Newest => tr!("ui-end"),
             Self::Oldest => tr!("ui-beginning"),
-            Self::Age => tr!("ui-some-time-ago"),
+            Self::Age => tr!("ui-time-relative"),
             Self::Time => tr!("ui-date-and-time"),
             Self::Offset => tr!("ui-offset"),
         }
@@ -148,7 +148,7 @@ pub(crate) fn compose(fields: &mut Fields) -> Result<bool, Problem> {
             "time" if !time.is_empty() => time + &zone,
             "offset" if !offset.is_empty() => offset,
             "duration" | "time" | "offset" => {
-                return Err(ProblemKind::Invalid.with(tr!("ui-duration-time-or-offset-is")));
+                return Err(ProblemKind::Invalid.with(tr!("ui-error-empty-value")));
             }
             _ => kind,
         };

@@ -79,18 +79,23 @@ impl Scale {
 fn describe(series: &Series) -> String {
     let values = series.points.iter().map(|(_, value)| *value);
     let last = format_rate(values.clone().next_back().unwrap_or(0.0));
-    tr!("ui-now-at-most", name = series.name, last, highest = format_rate(values.fold(0.0, f64::max)))
+    tr!(
+        "ui-chart-series-summary",
+        name = series.name,
+        last,
+        highest = format_rate(values.fold(0.0, f64::max))
+    )
 }
 
 /// Renders series that have their samples at the same times. The script shows the values under the pointer.
 pub(crate) fn plot(title: String, series: &[Series]) -> Markup {
     let Some(first) = series.first().filter(|first| !first.points.is_empty()) else {
-        return html! { figure.plot { figcaption { strong { (title) } } p.hint { (tr!("ui-first-sample-follows-within-15")) } } };
+        return html! { figure.plot { figcaption { strong { (title) } } p.hint { (tr!("ui-chart-empty")) } } };
     };
     let scale = Scale::of(series);
     let span = format_duration(scale.span_ms.unsigned_abs());
     let values = series.iter().map(describe).collect::<Vec<_>>().join(" ");
-    let description = tr!("ui-over-last", title, span, values);
+    let description = tr!("ui-chart-summary", title, span, values);
     let sample = |(at, (time_ms, _)): (usize, &(i64, f64))| {
         let values: Vec<_> = series
             .iter()

@@ -108,7 +108,7 @@ impl Render for TableView<'_> {
     fn render(&self) -> Markup {
         let Self { visit, name, table, .. } = self;
         if table.rows.is_empty() {
-            return html! { p.empty { (tr!("ui-there-are-no", name)) } };
+            return html! { p.empty { (tr!("ui-table-empty", name)) } };
         }
         let classes: Vec<_> =
             (0..table.columns.len()).map(|column| table.is_numeric(column).then_some("number")).collect();
@@ -125,7 +125,7 @@ impl Render for TableView<'_> {
         };
         html! {
             div class={ "table " (width) } {
-                table aria-label=(tr!("ui-table-of", name)) {
+                table aria-label=(tr!("ui-table-label", name)) {
                     thead { tr {
                         @for (column, class) in classes.iter().enumerate() {
                             @match visit {

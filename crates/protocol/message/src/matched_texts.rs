@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn texts_are_those_of_the_releases() {
-        let texts = [OUTCOME_UNKNOWN, NO_SUCH_QUEUE, EARLIER_RELEASE, PARTLY_MADE, NO_OPERATION, NO_PARAMETER];
+        let texts =
+            [OUTCOME_UNKNOWN, NO_SUCH_QUEUE, EARLIER_RELEASE, PARTLY_MADE, NO_OPERATION, NO_PARAMETER];
         assert_eq!(
             [texts.join("|"), NOT_EXECUTED.join("|")],
             [

@@ -13,9 +13,9 @@ use raftmq_world::RecentMap;
 use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
 
-use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::consume::owed::{ChildBacklog, Retries, child_backlogs};
 use crate::consume::pop::PopService;
+use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::error::{ChildError, Error, LimitReached, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::limits::{CHILD_OFFSETS_MAX, CHILDREN_PER_COMMAND_MAX};
@@ -192,11 +192,24 @@ impl LiteService {
                 offsets: moves.to_vec(),
             };
             let spans = moves.iter().flat_map(|&(queue_id, target)| {
-                let popped = self.replica.state().pops.get(lite.name, lite.parent, queue_id).map(|leases| leases.next);
+                let popped =
+                    self.replica.state().pops.get(lite.name, lite.parent, queue_id).map(|leases| leases.next);
                 let cursor = popped.or_else(|| offsets.get(lite.name, lite.parent, queue_id)).unwrap_or(0);
-                spans_of_reset(&self.replica, &PopQueue::new(lite.name, lite.parent, queue_id), cursor, target, SPANS_MAX / moves.len())
+                spans_of_reset(
+                    &self.replica,
+                    &PopQueue::new(lite.name, lite.parent, queue_id),
+                    cursor,
+                    target,
+                    SPANS_MAX / moves.len(),
+                )
             });
-            let change = with_jumps(Change::new::<Pops>(&seek)?, &self.replica, lite.name, lite.parent, spans.collect())?;
+            let change = with_jumps(
+                Change::new::<Pops>(&seek)?,
+                &self.replica,
+                lite.name,
+                lite.parent,
+                spans.collect(),
+            )?;
             lock.write(Entry::Change(purpose, change)).await.stored()?;
             self.pops.wake_children(lite, moves.iter().map(|(queue_id, _)| *queue_id));
         }

@@ -7,10 +7,10 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
-use crate::consume::skips::{SPANS_MAX, spans_of, with_jumps};
 use super::backlog::Backlog;
 use super::retries::{Destination, Retries, consumed_topic};
 use crate::consume::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
+use crate::consume::skips::{SPANS_MAX, spans_of, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
@@ -152,8 +152,18 @@ impl Retries {
         for (queue, offsets) in self.replica.state().deferred.of_group(group) {
             match topic.filter(|topic| *topic != queue.topic && *topic != popped_topic(group, &queue.topic)) {
                 None => {
-                    let spans = spans_of(queue.queue_id, offsets.within(0..u64::MAX), SkipCause::Discarded, SPANS_MAX);
-                    write(DeferredCommand::RemoveRange { queue: queue.clone(), offsets: 0..u64::MAX }, queue.topic, spans).await?;
+                    let spans = spans_of(
+                        queue.queue_id,
+                        offsets.within(0..u64::MAX),
+                        SkipCause::Discarded,
+                        SPANS_MAX,
+                    );
+                    write(
+                        DeferredCommand::RemoveRange { queue: queue.clone(), offsets: 0..u64::MAX },
+                        queue.topic,
+                        spans,
+                    )
+                    .await?;
                 }
                 Some(topic) if queue.topic == retry_topic(group) => {
                     let source = queue.clone();
@@ -163,9 +173,18 @@ impl Retries {
                     };
                     let found: Vec<u64> = self.read(find).await?;
                     for offsets in found.chunks(DEFERRED_PER_COMMAND_MAX) {
-                        let spans = spans_of(queue.queue_id, offsets.iter().copied(), SkipCause::Discarded, SPANS_MAX);
-write(DeferredCommand::Remove { queue: queue.clone(), offsets: offsets.to_vec() }, queue.topic.clone(), spans)
-                            .await?;
+                        let spans = spans_of(
+                            queue.queue_id,
+                            offsets.iter().copied(),
+                            SkipCause::Discarded,
+                            SPANS_MAX,
+                        );
+                        write(
+                            DeferredCommand::Remove { queue: queue.clone(), offsets: offsets.to_vec() },
+                            queue.topic.clone(),
+                            spans,
+                        )
+                        .await?;
                     }
                 }
                 Some(_) => {}

@@ -164,7 +164,11 @@ pub fn lease_of(
 }
 
 /// Returns the topic, queue id and offset of each place in which a consumer group can read a message.
-pub(super) fn places_of<'a>(replica: &Replica, group: &str, message: &RecordView<'a>) -> Result<Vec<(&'a str, u32, u64)>, StoreError> {
+pub(super) fn places_of<'a>(
+    replica: &Replica,
+    group: &str,
+    message: &RecordView<'a>,
+) -> Result<Vec<(&'a str, u32, u64)>, StoreError> {
     let topic = message.topic();
     let mut places =
         vec![(topic, message.queue_id().cast_unsigned(), message.queue_offset().cast_unsigned())];

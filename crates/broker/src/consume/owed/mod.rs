@@ -33,7 +33,7 @@ pub(crate) use fate::newest_copy_at;
 pub use fate::{Fate, fate_of, is_copy_for, lease_of, lite_place, topic_of_child_copies, topics_of_copies};
 pub(crate) use light::{for_each_light_backlog, light_lags};
 pub use light::{light_backlog, light_backlogs, light_readers};
-pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, may_go_to_relative, origin_of};
 pub use passage::Passage;
 pub(crate) use passage::passage_of;
+pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, may_go_to_relative, origin_of};
 pub use retries::Retries;

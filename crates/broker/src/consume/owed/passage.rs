@@ -18,22 +18,30 @@ pub enum Passage {
 }
 
 /// Judges a message whose fate is [`Fate::Passed`](super::Fate::Passed). May block on the disk.
-pub(crate) fn passage_of(replica: &Replica, index: &IndexFiles, group: &str, message: &RecordView<'_>) -> Option<Passage> {
+pub(crate) fn passage_of(
+    replica: &Replica,
+    index: &IndexFiles,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Option<Passage> {
     let search = CopySearch { replica, index, group, message };
     let newest = search.newest()?;
     let copy = newest.as_ref().map(|slice| RecordView::parse(slice)).transpose().ok()?;
     let record = copy.as_ref().unwrap_or(message);
     let position = record.physical_offset().cast_unsigned();
     let state = replica.state();
-    let has_rule = || state.lanes.family_of(group).is_some_and(|family| family.lanes().any(|lane| lane == group));
-    if search.has_deleted_copy_after(position) || copy.is_none() && state.groups.is_lane(group) && !has_rule() {
+    let has_rule =
+        || state.lanes.family_of(group).is_some_and(|family| family.lanes().any(|lane| lane == group));
+    if search.has_deleted_copy_after(position) || copy.is_none() && state.groups.is_lane(group) && !has_rule()
+    {
         return None;
     } else if record.topic() == SCHEDULE_TOPIC {
         // Only a reset cancels a waiting retry of a consumer group that still exists.
         return Some(Passage::Skipped { cause: SkipCause::Reset, time_ms: None });
     }
     // A copy is delivered only to a consumer whose filter matches it.
-    let matches = |filters: &FilterTexts| if copy.is_some() { Some(true) } else { matches_any(filters, record) };
+    let matches =
+        |filters: &FilterTexts| if copy.is_some() { Some(true) } else { matches_any(filters, record) };
     let mut places = places_of(replica, group, record).ok()?;
     places.retain(|(topic, queue_id, _)| state.offsets.get(group, topic, *queue_id).is_some());
     let passages = places.into_iter().map(|(topic, queue_id, offset)| {
@@ -69,7 +77,9 @@ impl Place {
             let is_stored = self.position < *physical_offset;
             match step {
                 ReadingStep::Filters { filters: next, cursors } => {
-                    if is_stored && cursors.iter().any(|&(id, cursor)| id == self.queue_id && self.offset < cursor) {
+                    if is_stored
+                        && cursors.iter().any(|&(id, cursor)| id == self.queue_id && self.offset < cursor)
+                    {
                         passed = passed.or_else(|| Some(read(filters, is_known)));
                     } else if is_stored && !filters.is_disjoint(next) && matches(filters) < matches(next) {
                         // A consumer that is still running may have passed the message, and not committed that yet.
@@ -78,11 +88,18 @@ impl Place {
                     filters = next;
                 }
                 ReadingStep::Jumps(spans) if is_stored => {
-                    for span in spans.iter().filter(|span| span.queue_id == self.queue_id && span.offsets.contains(&self.offset)) {
+                    for span in spans
+                        .iter()
+                        .filter(|span| span.queue_id == self.queue_id && span.offsets.contains(&self.offset))
+                    {
                         passed = match span.jump {
                             Jump::Skip(cause) => Some(Passage::Skipped { cause, time_ms: *time_ms }),
                             Jump::Unclear => Some(Passage::Unknown),
-                            Jump::Rewind if passed.unwrap_or_else(|| read(filters, is_known)) == Passage::Consumed => return Passage::Consumed,
+                            Jump::Rewind
+                                if passed.unwrap_or_else(|| read(filters, is_known)) == Passage::Consumed =>
+                            {
+                                return Passage::Consumed;
+                            }
                             Jump::Rewind => None,
                         };
                         is_known = true;
@@ -125,10 +142,18 @@ mod tests {
             (2, vec![], Unknown),
             (2, vec![skip(5..6)], skipped),
         ] {
-            let steps = steps.into_iter().map(|step| RecordedStep { physical_offset: 3, time_ms: None, step }).collect();
+            let steps = steps
+                .into_iter()
+                .map(|step| RecordedStep { physical_offset: 3, time_ms: None, step })
+                .collect();
             let history = ReadingHistory { complete_from, steps, ..ReadingHistory::default() };
-            let matches = |filters: &FilterTexts| Some(filters.is_empty() || filters.iter().any(|own| own.1 == "a"));
-            assert_eq!(Place { queue_id: 0, offset: 5, position: 1 }.passage(&history, matches), expected, "{history:?}");
+            let matches =
+                |filters: &FilterTexts| Some(filters.is_empty() || filters.iter().any(|own| own.1 == "a"));
+            assert_eq!(
+                Place { queue_id: 0, offset: 5, position: 1 }.passage(&history, matches),
+                expected,
+                "{history:?}"
+            );
         }
     }
 }

@@ -9,7 +9,6 @@ use raftmq_store::{Arrival, LogSlice};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::consume::skips::{spans_of, step_command};
 use super::confirmations::{AnswerReport, AnswerState};
 use super::expiry::{Expiry, ExpirySchedule, MembersOf};
 use super::inbox::{Input, TermsChange};
@@ -27,6 +26,7 @@ use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
 use crate::consume::pull::{ColdReader, QueueSearch, Reach, find, readable_topic};
 use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
+use crate::consume::skips::{spans_of, step_command};
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
 use crate::leader::{CLIENT_PATIENCE, Entry, LeaderTask, Leadership, in_time};
@@ -41,8 +41,8 @@ use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::{
-    LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, ReadingStep, Receipt, SkipCause, Skips, Subscriber, is_child,
-    short_id,
+    LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, ReadingStep, Receipt, SkipCause,
+    Skips, Subscriber, is_child, short_id,
 };
 
 /// Even a receive that does not wait for new messages waits this long for those on the disk.
@@ -277,7 +277,10 @@ impl PopService {
         let command = PopCommand::Acknowledge { queue, receipts: vec![receipt] };
         let is_done = committed_in_time(self.parts.inbox.intervene(Box::new(|_| command))).await?;
         if let Some(skip) = skip.filter(|_| is_done) {
-            Leadership::current(replica)?.write(Entry::command::<Skips>(Purpose::FreeingSpace, &skip)?).in_time().await?;
+            Leadership::current(replica)?
+                .write(Entry::command::<Skips>(Purpose::FreeingSpace, &skip)?)
+                .in_time()
+                .await?;
         }
         Ok(is_done)
     }

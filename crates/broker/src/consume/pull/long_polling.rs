@@ -396,9 +396,17 @@ impl PullService {
     /// overtake each other.
     fn commit_offset(&self, pull: &PullRequest<'_>, valid_pull: &ValidPull) -> Result<(), Error> {
         self.offsets.record_pull(&pull.group.name, pull.topic, pull.hold);
-        if !valid_pull.is_broadcast && let Ok(offset) = u64::try_from(pull.offset) {
+        if !valid_pull.is_broadcast
+            && let Ok(offset) = u64::try_from(pull.offset)
+        {
             let has_position = pull.commit_offset.is_some();
-            self.offsets.record_start(&pull.group.name, pull.topic, valid_pull.queue_id, offset, has_position);
+            self.offsets.record_start(
+                &pull.group.name,
+                pull.topic,
+                valid_pull.queue_id,
+                offset,
+                has_position,
+            );
         }
         let Some(offset) = pull.commit_offset.and_then(|offset| u64::try_from(offset).ok()) else {
             return Ok(());

@@ -454,7 +454,8 @@ async fn old_cpp_consumer_with_a_host_name_commits_only_while_its_second_connect
     }
     assert!(broker.replica().wait_until_visible().await);
     let commit = |offset| {
-        let fields = [("consumerGroup", CONSUMER_GROUP), ("topic", "T"), ("queueId", "0"), ("commitOffset", offset)];
+        let fields =
+            [("consumerGroup", CONSUMER_GROUP), ("topic", "T"), ("queueId", "0"), ("commitOffset", offset)];
         Command::request(request::UPDATE_CONSUMER_OFFSET, fields.into_iter().collect())
     };
     let is_answered = async |client: &mut Client, request, mut second: Option<&mut Client>| {

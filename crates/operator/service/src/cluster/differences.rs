@@ -41,7 +41,7 @@ async fn answer_or_warning<T>(
         Ok(Ok(answer)) => return Some(answer),
         // A member of an earlier release does not know the question, and asking again does not help.
         Ok(Err(problem)) if problem.kind == ProblemKind::Refused => {}
-        _ => fan_out.warn(tr!("answer-not-all-broker-groups-have")),
+        _ => fan_out.warn(tr!("answer-comparison-incomplete")),
     }
     None
 }

@@ -20,9 +20,7 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
     }
     let show = |group: &str| fan_out.execute::<Group>(None, Call::of(GetGroup { group: group.to_owned() }));
     show(&base).await.map_err(|problem| match problem.kind {
-        ProblemKind::NotFound => {
-            problem.kind.with(tr!("answer-base-group-does-not-exist", base = quoted(&base)))
-        }
+        ProblemKind::NotFound => problem.kind.with(tr!("answer-lane-base-missing", base = quoted(&base))),
         _ => problem,
     })?;
     let parts = show(&new.group).await.unwrap_or_default();
@@ -30,8 +28,7 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
         || parts.iter().any(|(_, part)| part.summary.lane.as_ref().is_some_and(|lane| lane.base == base))
     {
         true => Ok(()),
-        false => Err(ProblemKind::Exists
-            .with(tr!("answer-consumer-group-exists-already-lane", group = quoted(&new.group)))),
+        false => Err(ProblemKind::Exists.with(tr!("answer-lane-name-taken", group = quoted(&new.group)))),
     }
 }
 

@@ -42,7 +42,7 @@ impl UserComparison {
         let Some((access, server)) = access.zip(server) else { return Vec::new() };
         let lookup = async move { Some(server.look_up_users().await) };
         let Some(found) = self.0.poll("users", LOOKUP_PATIENCE, lookup).await.answer() else {
-            fan_out.warn(tr!("answer-users-of-broker-groups-have"));
+            fan_out.warn(tr!("answer-users-not-compared"));
             return Vec::new();
         };
         let mut groups = found.answered.iter();
@@ -58,7 +58,7 @@ impl UserComparison {
                 FindingName::UsersDiffer,
                 Severity::Warning,
                 tr!("finding-users-differ", name, first),
-                format!("{details}{}", tr!("answer-unless-you-want-this-difference")),
+                format!("{details}{}", tr!("answer-users-differ-remedy")),
             );
             Some(Finding { broker: Some(name.clone()), ..finding })
         };
@@ -77,13 +77,12 @@ fn differences(broker: &str, users: &Directory, reference: &Directory, key: &Acl
             Edit::DeleteUser(name) => surplus.push(name),
             Edit::PutUser(user) if users.user(&user.name).is_none() => missing.push(user.name),
             Edit::PutUser(user) => changed.push(user.name),
-            Edit::SetTrustedAddresses(_) => sentences.push(tr!("answer-it-trusts-other-addresses", broker)),
+            Edit::SetTrustedAddresses(_) => sentences.push(tr!("answer-trusted-addresses-differ", broker)),
         }
     }
-    sentences.extend(named_users(&surplus).map(|users| tr!("answer-it-also-has", broker, users)));
-    sentences
-        .extend(named_users(&changed).map(|users| tr!("answer-it-has-another-secret-or", broker, users)));
-    sentences.extend(named_users(&missing).map(|users| tr!("answer-it-lacks", broker, users)));
+    sentences.extend(named_users(&surplus).map(|users| tr!("answer-users-surplus", broker, users)));
+    sentences.extend(named_users(&changed).map(|users| tr!("answer-users-changed", broker, users)));
+    sentences.extend(named_users(&missing).map(|users| tr!("answer-users-missing", broker, users)));
     sentences
 }
 
@@ -92,7 +91,7 @@ fn named_users(names: &[String]) -> Option<String> {
     match names.len() {
         0 => None,
         1..=NAMED_USERS_MAX => Some(named),
-        count => Some(tr!("answer-and-more", named, more = count - NAMED_USERS_MAX)),
+        count => Some(tr!("answer-list-overflow", named, more = count - NAMED_USERS_MAX)),
     }
 }
 

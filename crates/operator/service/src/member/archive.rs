@@ -48,10 +48,10 @@ impl LocalMember {
     }
 
     pub(super) async fn take_over_archive(&self) -> Result<Vec<String>, Problem> {
-        let missing = || ProblemKind::NotFound.with(tr!("answer-there-is-no-archive-start"));
+        let missing = || ProblemKind::NotFound.with(tr!("answer-archive-missing"));
         let predecessors = self.archive_report().ok_or_else(missing)?.predecessors;
         self.broker().archiver().take_over().await.map_err(problem_of)?;
-        let note = tr!("answer-owns-its-folder-and-has", name = self.name());
+        let note = tr!("answer-take-over-needless", name = self.name());
         Ok(Vec::from_iter(predecessors.is_empty().then_some(note)))
     }
 }

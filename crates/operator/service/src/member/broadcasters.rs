@@ -56,7 +56,8 @@ impl LocalMember {
         let ids = self.broker().forget_stopped_broadcasters(group).await.map_err(problem_of)?;
         let named: Vec<_> = ids.iter().take(NAMED_CONSUMERS_MAX).map(|id| quoted(id)).collect();
         let count = counted(ids.len() as u64, "stopped consumer");
-        let sentence = tr!("answer-knew-such-as", name = self.name(), count, named = named.join(", "));
+        let sentence =
+            tr!("answer-forget-stopped-count", name = self.name(), count, named = named.join(", "));
         Ok(Vec::from_iter((!ids.is_empty()).then_some(sentence)))
     }
 }

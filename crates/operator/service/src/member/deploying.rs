@@ -72,6 +72,10 @@ impl LocalMember {
             .await
             .map_err(problem_of)?;
         let count = before.saturating_sub(self.state().deferred.count_of(&old.group));
-        Ok(vec![tr!("answer-has-discarded", name = self.name(), messages = counted(count, "message"))])
+        Ok(vec![tr!(
+            "answer-discard-deferred-count",
+            name = self.name(),
+            messages = counted(count, "message")
+        )])
     }
 }

@@ -15,11 +15,18 @@ impl LocalMember {
             return Err(ProblemKind::Refused.with(tr!("answer-events-need-upgrade")));
         }
         let events = self.state().events.all().into_iter();
-        Ok(events.map(|(time_ms, event)| ClusterEvent { time_ms, broker: self.name().to_owned(), ..describe(event) }).collect())
+        Ok(events
+            .map(|(time_ms, event)| ClusterEvent {
+                time_ms,
+                broker: self.name().to_owned(),
+                ..describe(event)
+            })
+            .collect())
     }
 
     pub(super) fn record_layout_event(&self, before: Option<&Layout>, after: &Layout) {
-        let latest = after.latest_change().filter(|change| Some(*change) != before.and_then(Layout::latest_change));
+        let latest =
+            after.latest_change().filter(|change| Some(*change) != before.and_then(Layout::latest_change));
         let Some((_, title, state)) = latest else { return };
         let text = Translated::of(|| match state {
             StepState::Done => tr!("answer-event-layout-done", title),
@@ -39,21 +46,42 @@ fn describe(incident: Incident) -> ClusterEvent {
     match incident {
         Incident::Election { leader, former, cause, duration_ms } => {
             let (cause, severity, text) = match (cause, former) {
-                (ElectionCause::Start, _) => (Some("start"), Info, tr!("answer-event-election-start", leader)),
-                (ElectionCause::Transfer, Some(former)) => (Some("transfer"), Info, tr!("answer-event-election-transfer", leader, former)),
-                (ElectionCause::Silence, Some(former)) => (Some("leader-silent"), Warning, tr!("answer-event-election-silence", leader, former)),
+                (ElectionCause::Start, _) => {
+                    (Some("start"), Info, tr!("answer-event-election-start", leader))
+                }
+                (ElectionCause::Transfer, Some(former)) => {
+                    (Some("transfer"), Info, tr!("answer-event-election-transfer", leader, former))
+                }
+                (ElectionCause::Silence, Some(former)) => {
+                    (Some("leader-silent"), Warning, tr!("answer-event-election-silence", leader, former))
+                }
                 _ => (None, Warning, tr!("answer-event-election-again", leader)),
             };
-            ClusterEvent { node: Some(leader), cause: cause.map(str::to_owned), duration_ms, ..event("election", severity, text) }
+            ClusterEvent {
+                node: Some(leader),
+                cause: cause.map(str::to_owned),
+                duration_ms,
+                ..event("election", severity, text)
+            }
         }
-        Incident::Restart { node } => ClusterEvent { node: Some(node), ..event("broker-restarted", Info, tr!("answer-event-restart", node)) },
-        Incident::Layout(text) => event("layout-change", Info, serde_json::from_str(&text).unwrap_or(Translated::Same(text)).to_string()),
+        Incident::Restart { node } => ClusterEvent {
+            node: Some(node),
+            ..event("broker-restarted", Info, tr!("answer-event-restart", node))
+        },
+        Incident::Layout(text) => event(
+            "layout-change",
+            Info,
+            serde_json::from_str(&text).unwrap_or(Translated::Same(text)).to_string(),
+        ),
         Incident::Reset { group, topic } => {
             let text = tr!("answer-event-reset", group, topic);
             ClusterEvent { group: Some(group), ..event("offset-reset", Info, text) }
         }
         Incident::EarlyDeletion { full_node: node } => {
-            let text = node.map_or_else(|| tr!("answer-event-deletion-unarchived"), |node| tr!("answer-event-deletion", node));
+            let text = node.map_or_else(
+                || tr!("answer-event-deletion-unarchived"),
+                |node| tr!("answer-event-deletion", node),
+            );
             ClusterEvent { node, ..event("early-deletion", Warning, text) }
         }
         Incident::UnconsumedExpired { group, topic, messages } => {

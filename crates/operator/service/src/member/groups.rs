@@ -314,7 +314,7 @@ impl LocalMember {
         // If this broker group has missed the creation of a lane, its consumers may have created an ordinary consumer group.
         let is_complete = |known: Arc<SubscriptionGroup>| known.lane().is_some() || base_of(new).is_none();
         if self.state().groups.get(&new.group).is_some_and(is_complete) {
-            let detail = tr!("answer-consumer-group-exists-already-change", group = quoted(&new.group));
+            let detail = tr!("answer-group-exists", group = quoted(&new.group));
             return Err(ProblemKind::Exists.with(detail));
         }
         let creation = group_creation(new)?;

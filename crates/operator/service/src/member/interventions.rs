@@ -33,10 +33,8 @@ impl LocalMember {
         let holder = holder.unwrap_or_else(|| skip.group.clone());
         let plan = self.broker().intervention(&holder).plan_skip(&message).map_err(problem_of)?;
         let mut notes = Vec::new();
-        notes.extend((holder != skip.group).then(|| tr!("answer-lane-has-skipped-message", lane = holder)));
-        notes.extend(
-            matches!(plan, Skip::Offset(_)).then(|| tr!("answer-consumers-continue-after-skipped-message")),
-        );
+        notes.extend((holder != skip.group).then(|| tr!("answer-skip-in-lane", lane = holder)));
+        notes.extend(matches!(plan, Skip::Offset(_)).then(|| tr!("answer-skip-continuation")));
         Ok((plan, notes))
     }
 
@@ -51,7 +49,7 @@ impl LocalMember {
         let SkipMessage { group, topic, queue, offset, .. } = skip;
         tracing::info!(group, topic, queue, offset, "an operator skips a message");
         if !self.broker().skip_message(plan).await.map_err(problem_of)? {
-            return Err(ProblemKind::Refused.with(tr!("answer-consumer-group-has-moved-meanwhile", group)));
+            return Err(ProblemKind::Refused.with(tr!("answer-skip-outdated", group)));
         }
         self.broker().replica().wait_until_visible().await;
         Ok(notes)
@@ -76,7 +74,7 @@ impl LocalMember {
         }
         let is_owed = *topic != dlq_topic(group)
             && !matches!(self.broker().fate_of(group, &message), None | Some(Fate::Passed | Fate::Dead));
-        Ok(Vec::from_iter(is_owed.then(|| tr!("answer-consumer-group-gets-original-too"))))
+        Ok(Vec::from_iter(is_owed.then(|| tr!("answer-redeliver-duplicate"))))
     }
 
     pub(super) fn preview_redelivery(&self, again: &RedeliverMessage) -> Result<Vec<String>, Problem> {

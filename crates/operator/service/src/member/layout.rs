@@ -54,7 +54,11 @@ impl LocalMember {
         self.broker().replica().group().wait_for_first_feature_level().await;
         let text = LayoutText { revision: layout.revision, text: serde_json::json!(layout).to_string() };
         let before = self.layout()?;
-        let is_stored = self.broker().store_layout(&LayoutCommand { expected, layout: text }).await.map_err(problem_of)?;
+        let is_stored = self
+            .broker()
+            .store_layout(&LayoutCommand { expected, layout: text })
+            .await
+            .map_err(problem_of)?;
         if is_stored {
             self.record_layout_event(before.as_ref(), layout);
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftmq_broker::metadata::MetadataError;
 use raftmq_api::language::{Language, term};
 use raftmq_api::text::quoted;
 use raftmq_api::tr;
@@ -13,6 +12,7 @@ use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::Connection;
 use raftmq_broker::leader::Leadership;
+use raftmq_broker::metadata::MetadataError;
 use raftmq_broker::queue::reader::record_at;
 use raftmq_broker::state::{Journal, State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
@@ -183,7 +183,7 @@ impl LocalMember {
 }
 
 pub(super) fn not_found(kind: &str, name: &str) -> Problem {
-    ProblemKind::NotFound.with(tr!("answer-there-is-no", kind = term(kind), name = quoted(name)))
+    ProblemKind::NotFound.with(tr!("answer-resource-missing", kind = term(kind), name = quoted(name)))
 }
 
 /// Returns a test whether one of some texts contains `search`, in any case. Without a search, all texts pass.

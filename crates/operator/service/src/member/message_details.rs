@@ -1,10 +1,10 @@
 //! Shows one message with its consumer groups and its timeline.
 
-use raftmq_broker::state::SkipCause;
 use raftmq_api::*;
 use raftmq_broker::consume::owed::{Fate, Passage, is_bound, light_readers, lite_place};
 use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
 use raftmq_broker::queue::QueueKind;
+use raftmq_broker::state::SkipCause;
 use raftmq_message::RecordView;
 
 use super::local::LocalMember;
@@ -86,7 +86,14 @@ impl LocalMember {
             Some(Fate::Ready) if !is_broadcasting => ConsumptionState::Waiting,
             _ => ConsumptionState::Unknown,
         };
-        Consumption { group, state, owner, skipped, is_deferred: fate == Some(Fate::Deferred), ..Consumption::default() }
+        Consumption {
+            group,
+            state,
+            owner,
+            skipped,
+            is_deferred: fate == Some(Fate::Deferred),
+            ..Consumption::default()
+        }
     }
 }
 

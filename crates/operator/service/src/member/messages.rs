@@ -195,7 +195,7 @@ impl LocalMember {
         let cursor = list.after.as_deref().map(|after| Cursor::parse(after, direction)).transpose()?;
         let mut start = match from {
             Some(Position::Offset(_)) if list.queue.is_none() && queue.child().is_none() => {
-                return Err(ProblemKind::Invalid.with(tr!("answer-offset-belongs-to-one-queue")));
+                return Err(ProblemKind::Invalid.with(tr!("answer-offset-needs-queue")));
             }
             Some(Position::Offset(offset)) => offset,
             Some(Position::Time(time_ms)) => self.offset_at(topic, queue_id, time_ms)?,
@@ -372,7 +372,7 @@ impl LocalMember {
 
     pub(super) fn search_messages(&self, search: &SearchMessages) -> Result<Found, Problem> {
         let ((Some(key), None) | (None, Some(key))) = (&search.key, &search.id) else {
-            return Err(ProblemKind::Invalid.with(tr!("answer-give-either-key-or-id")));
+            return Err(ProblemKind::Invalid.with(tr!("answer-search-needs-term")));
         };
         let time = |text: &Option<String>, default| text.as_deref().map_or(Ok(default), parse_time);
         let stored_ms = (time(&search.since, 0)?, time(&search.until, i64::MAX)?);
@@ -470,8 +470,8 @@ impl LocalMember {
         let missing = || {
             let position = format!("{}/{queue}/{offset}", self.name());
             ProblemKind::NotFound.with(match self.broker().replica().is_light_queue(topic) {
-                true => tr!("answer-has-no-message-at-lists", topic, position),
-                false => tr!("answer-has-no-message-at-it", topic, position),
+                true => tr!("answer-message-missing-light-queue", topic, position),
+                false => tr!("answer-message-missing", topic, position),
             })
         };
         QueueReader::new(self.broker().replica(), topic, queue)

@@ -181,7 +181,7 @@ impl LocalMember {
             Request::ListUsers(list) => json_of(self.list_users(&list)),
             Request::GetBrokerUsers(_) => Ok(json!(self.all_users())),
             Request::GetUser(get) => json_of(self.user(&get.name)),
-Request::ListEvents(_) => json_of(self.events()),
+            Request::ListEvents(_) => json_of(self.events()),
             Request::ListAudit(list) => json_of(self.audit_entries(&list)),
             other => Err(not_of_member(&other)),
         }

@@ -45,7 +45,7 @@ impl LocalMember {
         let lite = group.lite_for(&topic).map_err(|error| problem_of(error.into()))?;
         let is_offset = matches!(Position::parse(&reset.to)?, Position::Offset(_));
         if reset.queue.is_some() {
-            return Err(ProblemKind::Invalid.with(tr!("answer-consumer-group-is-bound-name")));
+            return Err(ProblemKind::Invalid.with(tr!("answer-reset-lite-queue")));
         }
         if is_offset && reset.lite_topic.is_none() {
             return Err(ProblemKind::Invalid.with(tr!("answer-offset-needs-lite-topic")));

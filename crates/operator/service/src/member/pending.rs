@@ -210,7 +210,7 @@ impl LocalMember {
         id: String,
     ) -> Result<Cancelled, Problem> {
         let missing = ProblemKind::NotFound.with(tr!(
-            "answer-topic-has-no-delayed-message",
+            "answer-delayed-message-missing",
             topic = quoted(&topic),
             id = quoted(&id)
         ));

@@ -115,9 +115,7 @@ impl MemberPort for LocalMember {
         const LEADER: &str = "the leader's node";
         Box::pin(async move {
             let body = self.server.act(&action, deadline).await.map_err(|refusal| match refusal.reason {
-                _ if refusal.needs_leader => {
-                    ProblemKind::Unavailable.with(tr!("answer-there-is-no-leader-start"))
-                }
+                _ if refusal.needs_leader => ProblemKind::Unavailable.with(tr!("answer-no-leader")),
                 RefusalReason::OutcomeUnknown => ProblemKind::OutcomeUnknown.with(refusal.remark),
                 _ => Answer::refusal(LEADER, refusal.code, &refusal.remark),
             })?;

@@ -134,13 +134,13 @@ fn pending_changes(status: &GroupStatus) -> Vec<String> {
         let votes = status.members.iter().find(|member| member.id == *node).map(|member| member.voter);
         Some(match (desired, votes) {
             (DesiredRole::Voter | DesiredRole::Learner, None) => {
-                tr!("answer-node-has-not-joined-yet", node)
+                tr!("answer-member-pending-join", node)
             }
-            (DesiredRole::Voter, Some(false)) => tr!("answer-node-copies-log-and-votes", node),
-            (DesiredRole::Learner, Some(true)) => tr!("answer-node-is-about-to-stop", node),
-            (DesiredRole::Removed, Some(_)) => tr!("answer-node-is-about-to-leave", node),
+            (DesiredRole::Voter, Some(false)) => tr!("answer-member-pending-copy", node),
+            (DesiredRole::Learner, Some(true)) => tr!("answer-member-pending-demotion", node),
+            (DesiredRole::Removed, Some(_)) => tr!("answer-member-pending-removal", node),
             (DesiredRole::UntilReplaced(new), Some(_)) => {
-                tr!("answer-node-leaves-once-node-votes", node, new)
+                tr!("answer-member-pending-replacement", node, new)
             }
             _ => return None,
         })

@@ -82,11 +82,11 @@ impl LocalMember {
         let mut notes = Vec::from_iter(self.cap_note(&topic));
         let settings = self.server.settings();
         if topic.is_parent() && self.time_of(&topic) > settings.retention.time {
-            notes.push(tr!("answer-its-lite-topics-keep-their"));
+            notes.push(tr!("answer-retention-lite-topics"));
         }
         if topic.attributes.contains_key(RETENTION_MS) && topic.attributes.contains_key(RESERVE_TIME) {
             notes.push(tr!(
-                "answer-its-overrides-its-remove-one",
+                "answer-retention-attributes-conflict",
                 retention_ms = RETENTION_MS,
                 reserve_time = RESERVE_TIME
             ));
@@ -99,7 +99,7 @@ impl LocalMember {
         let time = self.time_of(topic);
         let kept = format_duration(time.as_millis().try_into().ok()?);
         let attribute = if topic.attributes.contains_key(RETENTION_MS) { RETENTION_MS } else { RESERVE_TIME };
-        let note = tr!("answer-its-has-no-effect-beyond", attribute, kept);
+        let note = tr!("answer-retention-capped", attribute, kept);
         (topic.retention()? > time).then_some(note)
     }
 }

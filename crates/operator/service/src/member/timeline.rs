@@ -271,9 +271,9 @@ impl LocalMember {
             ConsumptionState::Consumed => event(EventKind::Consumed, None),
             ConsumptionState::Filtered => event(EventKind::Filtered, None),
             ConsumptionState::Unknown => {
-let skipped = consumption.skipped;
-Event { skipped, ..event(EventKind::Unknown, skipped.and_then(|skip| skip.time_ms)) }
-}
+                let skipped = consumption.skipped;
+                Event { skipped, ..event(EventKind::Unknown, skipped.and_then(|skip| skip.time_ms)) }
+            }
         });
         Some(events)
     }

@@ -25,24 +25,34 @@ const PERMISSIONS: [(TopicPermission, u32); 4] = [
     (TopicPermission::Both, perm::READ | perm::WRITE),
 ];
 
-pub(super) fn first_settings(CreateTopic { topic, queues, permission, ordered, attributes, broker }: CreateTopic) -> ChangeTopic {
+pub(super) fn first_settings(
+    CreateTopic { topic, queues, permission, ordered, attributes, broker }: CreateTopic,
+) -> ChangeTopic {
     let queues = queues.or(Some(DEFAULT_QUEUES));
     let permission = Some(permission.unwrap_or_default());
-    ChangeTopic { topic, read_queues: queues, write_queues: queues, permission, ordered: Some(ordered), attributes, broker }
+    ChangeTopic {
+        topic,
+        read_queues: queues,
+        write_queues: queues,
+        permission,
+        ordered: Some(ordered),
+        attributes,
+        broker,
+    }
 }
 
 pub(super) fn topic_change(request: ChangeTopic) -> Result<TopicChange, Problem> {
-        let signed = |count: u32| i32::try_from(count).unwrap_or(i32::MAX);
-        let permission = PERMISSIONS.iter().find(|(name, _)| Some(*name) == request.permission);
-        Ok(TopicChange {
-            name: request.topic,
-            read_queues: request.read_queues.map(signed),
-            write_queues: request.write_queues.map(signed),
-            permission: permission.map(|(_, bits)| PermissionChange::ReadWrite(*bits)),
-            is_ordered: request.ordered,
-            attributes: attribute_changes(&request.attributes)?,
-            ..TopicChange::default()
-        })
+    let signed = |count: u32| i32::try_from(count).unwrap_or(i32::MAX);
+    let permission = PERMISSIONS.iter().find(|(name, _)| Some(*name) == request.permission);
+    Ok(TopicChange {
+        name: request.topic,
+        read_queues: request.read_queues.map(signed),
+        write_queues: request.write_queues.map(signed),
+        permission: permission.map(|(_, bits)| PermissionChange::ReadWrite(*bits)),
+        is_ordered: request.ordered,
+        attributes: attribute_changes(&request.attributes)?,
+        ..TopicChange::default()
+    })
 }
 
 impl LocalMember {
@@ -183,7 +193,7 @@ impl LocalMember {
 
     pub(super) async fn create_topic(&self, new: CreateTopic) -> Result<Vec<String>, Problem> {
         if self.state().topics.has(&new.topic) {
-            return Err(ProblemKind::Exists.with(tr!("answer-topic-exists-already-change-it", topic = quoted(&new.topic))));
+            return Err(ProblemKind::Exists.with(tr!("answer-topic-exists", topic = quoted(&new.topic))));
         }
         self.put_topic(first_settings(new)).await
     }
@@ -202,7 +212,7 @@ impl LocalMember {
         self.server.change_topic(&change).await.map_err(problem_by_reason)?;
         let has_unread_queues =
             self.state().topics.get(&change.name).is_some_and(|topic| topic.write_queues > topic.read_queues);
-        let unread = has_unread_queues.then(|| tr!("answer-nobody-reads-write-queues-beyond"));
+        let unread = has_unread_queues.then(|| tr!("answer-unread-write-queues"));
         Ok(unread.into_iter().chain(self.retention_notes(&change.name)).collect())
     }
 

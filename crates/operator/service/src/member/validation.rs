@@ -10,25 +10,33 @@ use crate::attributes::{group_change, group_creation};
 impl Members {
     /// A change passes unchecked if no member on this node has its topic or consumer group.
     pub(crate) fn validate(&self, request: &Request) -> Result<(), Problem> {
-        let mut members = self.node.members().into_iter().filter_map(|member| self.running(member.broker_name()));
-        let check_topic = |change: ChangeTopic, before: Option<&Topic>| topic_change(change)?.apply(before).map(drop).map_err(problem_by_reason);
+        let mut members =
+            self.node.members().into_iter().filter_map(|member| self.running(member.broker_name()));
+        let check_topic = |change: ChangeTopic, before: Option<&Topic>| {
+            topic_change(change)?.apply(before).map(drop).map_err(problem_by_reason)
+        };
         match request {
             Request::CreateTopic(new) => check_topic(first_settings(new.clone()), None),
             Request::ChangeTopic(change) => {
                 let before = members.find_map(|member| member.state().topics.get(&change.topic));
                 before.map_or(Ok(()), |before| check_topic(change.clone(), Some(&before)))
             }
-            Request::CreateGroup(new) => group_creation(new)?.apply(None, u32::MAX).map(drop).map_err(problem_of),
+            Request::CreateGroup(new) => {
+                group_creation(new)?.apply(None, u32::MAX).map(drop).map_err(problem_of)
+            }
             Request::ChangeGroup(change) => {
                 let before = members.find_map(|member| member.state().groups.get(&change.group));
                 let change = group_change(change)?;
-                before.map_or(Ok(()), |before| change.apply(Some(&before), u32::MAX).map(drop).map_err(problem_of))
+                before.map_or(Ok(()), |before| {
+                    change.apply(Some(&before), u32::MAX).map(drop).map_err(problem_of)
+                })
             }
             Request::ChangeSetting(change) => {
                 let converted = self.node.settings.to_rocketmq(&change.key, &change.value);
                 let (name, value) = converted.map_err(|problem| ProblemKind::Invalid.with(problem))?;
                 let settings = members.next().map(|member| (*member.server.settings()).clone());
-                settings.map_or(Ok(()), |mut settings| settings.set(name, &value).map(drop).map_err(problem_of))
+                settings
+                    .map_or(Ok(()), |mut settings| settings.set(name, &value).map(drop).map_err(problem_of))
             }
             _ => Ok(()),
         }

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use maud::{Markup, html};
-use tokio::time::timeout;
 use raftmq_api::table::{Cell, Table};
 use raftmq_api::text::{counted, one_line};
 use raftmq_api::*;
+use tokio::time::timeout;
 
-use crate::tables::fixed_table;
-use crate::findings::with_commands;
 use super::list::{List, live_list};
 use crate::diagram::diagram;
+use crate::findings::with_commands;
 use crate::forms::{checkbox, input, select};
 use crate::layout::{Section, View};
 use crate::plot::{Series, plot};
+use crate::tables::fixed_table;
 use crate::visit::{Visit, url_of};
 use crate::widgets::{facts, figures};
 
@@ -38,10 +38,10 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
     let content = html! {
         section #health data-live { (health(&findings, is_complete)) (totals(&brokers, &throughput)) }
         section #findings data-live {
-            @if !findings.is_empty() { h2 { (tr!("ui-what-needs-attention")) } (visit.findings(&findings, None)) }
+            @if !findings.is_empty() { h2 { (tr!("ui-findings-title")) } (visit.findings(&findings, None)) }
         }
         section #events data-live { h2 { (tr!("ui-recent-events")) } (Box::pin(latest_events(visit)).await) }
-        section #throughput data-live { h2 { (tr!("ui-throughput")) } (plot(tr!("ui-messages-second-by-minute"), &series)) }
+        section #throughput data-live { h2 { (tr!("ui-throughput")) } (plot(tr!("ui-chart-throughput"), &series)) }
         section #brokers data-live {
             h2 { (tr!("ui-brokers")) }
             div.cards { @for broker in &brokers { (broker_card(broker)) } }
@@ -53,7 +53,8 @@ pub(super) async fn overview(visit: &mut Visit) -> Result<View, Problem> {
 
 async fn latest_events(visit: &mut Visit) -> Markup {
     const SHOWN_MAX: u32 = 5;
-    let found = timeout(EVENTS_PATIENCE, visit.call(ListEvents { broker: None, limit: Some(SHOWN_MAX) })).await;
+    let found =
+        timeout(EVENTS_PATIENCE, visit.call(ListEvents { broker: None, limit: Some(SHOWN_MAX) })).await;
     html! {
         @match found {
             Ok(Ok(page)) => (fixed_table(tr!("ui-events"), &Table::of(&page.items))),
@@ -74,12 +75,10 @@ fn health(findings: &[Finding], is_complete: bool) -> Markup {
     let critical = count(Severity::Critical);
     let warnings = count(Severity::Warning);
     let (class, text) = match (critical, warnings) {
-        (1.., _) => {
-            ("critical", tr!("ui-act-now-cluster-has", findings = counted(critical, "critical finding")))
-        }
-        (0, 1..) => ("warning", tr!("ui-cluster-serves-and-has", warnings = counted(warnings, "warning"))),
-        (0, 0) if is_complete => ("good", tr!("ui-cluster-is-healthy")),
-        (0, 0) => ("info", tr!("ui-part-of-cluster-state-is")),
+        (1.., _) => ("critical", tr!("ui-health-critical", findings = counted(critical, "critical finding"))),
+        (0, 1..) => ("warning", tr!("ui-health-warning", warnings = counted(warnings, "warning"))),
+        (0, 0) if is_complete => ("good", tr!("ui-health-good")),
+        (0, 0) => ("info", tr!("ui-health-unknown")),
     };
     html! { p class={ "health " (class) } { (text) } }
 }
@@ -89,7 +88,7 @@ fn totals(brokers: &[Broker], throughput: &Throughput) -> Markup {
     for member in brokers.iter().flat_map(|broker| &broker.members) {
         *nodes.entry((member.node, &member.raft_address)).or_default() |= member.state != MemberState::Absent;
     }
-    let share = |part: usize, all: usize, severity| match tr!("ui-of", part, all) {
+    let share = |part: usize, all: usize, severity| match tr!("ui-fraction", part, all) {
         text if part < all => Cell::State(text, Some(severity)),
         text => Cell::Phrase(text),
     };
@@ -164,7 +163,7 @@ pub(super) async fn brokers(visit: &mut Visit) -> Result<View, Problem> {
         }
     };
     Ok(View::of_section(Section::Brokers, content).with_actions(visit.link(
-        tr!("ui-add-move-or-remove-nodes"),
+        tr!("ui-link-layout"),
         "",
         GetLayout {},
     )))
@@ -189,19 +188,18 @@ pub(super) async fn broker(visit: &mut Visit, get: GetBroker) -> Result<View, Pr
     let members = || {
         broker.members.iter().map(|member| (member.node.to_string(), tr!("cell-node", node = member.node)))
     };
-    let new_node =
-        || input(tr!("ui-new-node"), "node").number().required().hint(tr!("ui-start-it-with-raftmq-broker"));
+    let new_node = || input(tr!("ui-new-node"), "node").number().required().hint(tr!("ui-hint-join-member"));
     let actions = html! {
         (visit.form(tr!("ui-add-member"), set(0, MemberRole::Voter), &["broker"], html! {
             (new_node()) (select(tr!("ui-role"), "role", [("voter", tr!("ui-voter")), ("learner", tr!("ui-learner"))], None))
         }))
         (visit.form(tr!("ui-replace-member"), set(0, MemberRole::Voter), &["broker", "role"], html! {
             (select(tr!("ui-old-node"), "replaces", members(), None)) (new_node())
-            (checkbox(tr!("ui-even-if-too-few-voters"), "force", false))
+            (checkbox(tr!("ui-force-member-change"), "force", false))
         }))
-        (visit.form(tr!("ui-remove-node-by-its-number"), set(0, MemberRole::Removed), &["broker", "role"], html! {
-            (input(tr!("ui-node"), "node").number().required().hint(tr!("ui-also-one-that-has-not")))
-            (checkbox(tr!("ui-even-if-too-few-voters"), "force", false))
+        (visit.form(tr!("ui-remove-node"), set(0, MemberRole::Removed), &["broker", "role"], html! {
+            (input(tr!("ui-node"), "node").number().required().hint(tr!("ui-hint-remove-node")))
+            (checkbox(tr!("ui-force-member-change"), "force", false))
         }))
     };
     let content = html! {
@@ -213,7 +211,7 @@ pub(super) async fn broker(visit: &mut Visit, get: GetBroker) -> Result<View, Pr
         }
         (archive_section(visit, &broker))
         section #rejections data-live {
-            h2 { (tr!("ui-rejected-sends-since-start")) }
+            h2 { (tr!("ui-rejections-title")) }
             (visit.table(tr!("ui-rejected-sends"), &Table::of(&broker.rejections)))
         }
     };

@@ -42,14 +42,14 @@ pub(super) fn urgent(visit: &Visit, group: &Group) -> Markup {
             (pickers::position(tr!("ui-to"), "to", &[Choice::Age, Choice::Time, Choice::Oldest, Choice::Newest, Choice::Offset], None))
             (select_broker(&group.summary.brokers, None))
             @if group.attributes.contains_key("lite.bind.topic") {
-                (input(tr!("ui-lite-topic"), "lite_topic").hint(tr!("ui-empty-for-all")))
+                (input(tr!("ui-lite-topic"), "lite_topic").hint(tr!("ui-hint-default-all")))
             } @else {
-                (input(tr!("ui-queue"), "queue").number().hint(tr!("ui-empty-for-all")))
+                (input(tr!("ui-queue"), "queue").number().hint(tr!("ui-hint-default-all")))
             }
-            (checkbox(tr!("ui-only-rewind"), "rewind_only", false))
+            (checkbox(tr!("ui-rewind-only"), "rewind_only", false))
         }))
         (visit.form(tr!("ui-limit-or-pause"), ChangeGroup { group: name(), ..Default::default() }, &["group"], html! {
-            (input(tr!("ui-rate-limit-s"), "rate_limit").number().hint(tr!("ui-empty-for-unchanged-0-for")))
+            (input(tr!("ui-rate-limit-s"), "rate_limit").number().hint(tr!("ui-hint-change-limit")))
             (switch(tr!("ui-paused"), "paused", group.summary.is_paused))
         }))
     }
@@ -76,20 +76,20 @@ pub(super) fn of_settings(visit: &Visit, group: &Group) -> Markup {
             ChangeGroup { group: name(), ..Default::default() }, &["group"], html! {
             (switch(tr!("ui-enabled"), "enabled", group.summary.is_enabled))
             (switch(tr!("ui-may-broadcast"), "may_broadcast", group.may_broadcast))
-            (input(tr!("ui-max-retries"), "max_retries").number().hint(tr!("ui-empty-for-unchanged")))
+            (input(tr!("ui-max-retries"), "max_retries").number().hint(tr!("ui-hint-default-unchanged")))
             (switch(tr!("ui-orderly-grpc"), "orderly", group.orderly))
-            (input(tr!("ui-priority-factor"), "priority_factor").number().hint(tr!("ui-empty-for-unchanged")))
-            (input(tr!("ui-attributes"), "attributes").lines().hint(tr!("ui-one-name-value-on-each")))
+            (input(tr!("ui-priority-factor"), "priority_factor").number().hint(tr!("ui-hint-default-unchanged")))
+            (input(tr!("ui-attributes"), "attributes").lines().hint(tr!("ui-hint-change-attributes")))
         }))
         (delivery_actions(visit, group, &topics))
-        (visit.form(tr!("ui-choose-pull-or-pop"), SetRequestMode { group: name(), ..Default::default() }, &["group"], html! {
+        (visit.form(tr!("ui-set-mode"), SetRequestMode { group: name(), ..Default::default() }, &["group"], html! {
             (input(tr!("ui-topic"), "topic").topics().required())
             (select(tr!("ui-mode"), "mode", ["pop", "pull"].map(|mode| (mode, mode.to_owned())), None))
         }))
-        (visit.form(tr!("ui-copy-offsets-from-another-consumer"),
+        (visit.form(tr!("ui-copy-offsets"),
             CopyOffsets { source: name(), group: name(), topic: None }, &["group"], html! {
             (input(tr!("ui-other-consumer-group"), "source").groups().required())
-            (input(tr!("ui-topic"), "topic").topics().hint(tr!("ui-empty-for-all")))
+            (input(tr!("ui-topic"), "topic").topics().hint(tr!("ui-hint-default-all")))
         }))
         (visit.button(tr!("ui-delete-consumer-group"), "", DeleteGroup { group: name(), broker: None }))
     }
@@ -103,13 +103,13 @@ fn delivery_actions(visit: &Visit, group: &Group, topics: &[&str]) -> Markup {
         .iter()
         .filter(|topic| group.subscriptions.iter().all(|known| known.topic != **topic))
         .collect();
-    let rule_hint = tr!("ui-percentage-such-as-5-or");
+    let rule_hint = tr!("ui-hint-lane-rule");
     html! {
         @match &group.summary.lane {
             None => (visit.form(tr!("ui-create-lane"), CreateGroup { lane_of: Some(name()), ..Default::default() }, &["lane_of"], html! {
                 (input(tr!("ui-name"), "group").required())
                 (input(tr!("ui-rule"), "lane_rule").required().hint(rule_hint))
-                (pickers::duration(tr!("ui-ends-when-idle-for"), "lane_idle_time", tr!("ui-never")))
+                (pickers::duration(tr!("ui-lane-idle-time"), "lane_idle_time", tr!("ui-never")))
             })),
             Some(lane) if lane.has_ended => {}
             Some(_) => {
@@ -123,10 +123,10 @@ fn delivery_actions(visit: &Visit, group: &Group, topics: &[&str]) -> Markup {
             (visit.button(tr!("ui-discard-deferred-messages"), "", DiscardDeferred { group: name(), topic: None }))
         }
         @if group.summary.is_broadcasting || group.clients.is_empty() && group.queues.is_empty() {
-            (visit.button(tr!("ui-forget-stopped-broadcasting-consumers"), "", ForgetStopped { group: name() }))
+            (visit.button(tr!("ui-forget-stopped"), "", ForgetStopped { group: name() }))
         }
         @if let Some(first) = dropped.first() {
-            (visit.form(tr!("ui-delete-offsets-of-topic"), DeleteOffsets { group: name(), topic: (**first).to_owned() }, &["group"],
+            (visit.form(tr!("ui-delete-offsets"), DeleteOffsets { group: name(), topic: (**first).to_owned() }, &["group"],
                 select_name(tr!("ui-topic"), "topic", &dropped)))
         }
     }

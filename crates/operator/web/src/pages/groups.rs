@@ -33,22 +33,25 @@ pub(super) enum GroupTab {
 pub(super) async fn groups(visit: &mut Visit, list: ListGroups) -> Result<View, Problem> {
     let groups = List::<GroupSummary>::fetch(visit, list.clone()).await?;
     let has_lanes = groups.page.items.iter().any(|group| group.lane.is_some());
-    let table = groups.table.clone().without(if has_lanes { &[] } else { &["Lane of"] })
+    let table = groups
+        .table
+        .clone()
+        .without(if has_lanes { &[] } else { &["Lane of"] })
         .with_column("State", groups.page.items.iter().map(GroupSummary::health));
     let actions = html! {
         (visit.form(tr!("ui-create-consumer-group"), CreateGroup::default(), &[], html! {
             (input(tr!("ui-name"), "group").new_name())
-            (input(tr!("ui-max-retries"), "max_retries").number().hint(tr!("ui-empty-for-16")))
+            (input(tr!("ui-max-retries"), "max_retries").number().hint(tr!("ui-hint-default-retries")))
             (input(tr!("ui-attributes"), "attributes").lines()
-                .hint(tr!("ui-one-name-value-on-each-line")))
+                .hint(tr!("ui-hint-group-attributes")))
         }))
     };
     let content = html! {
         (visit.filter(tr!("ui-filter"), html! {
-            (input(tr!("ui-name-contains"), "search").value(&list.search))
-            (checkbox(tr!("ui-only-consumer-groups-that-lag"), "lagging", list.lagging))
+            (input(tr!("ui-filter-name"), "search").value(&list.search))
+            (checkbox(tr!("ui-filter-lagging"), "lagging", list.lagging))
         }))
-        div #list data-live { (groups.results(html! { (visit.table(tr!("ui-such-consumer-groups"), &table)) })) }
+        div #list data-live { (groups.results(html! { (visit.table(tr!("ui-table-matching-groups"), &table)) })) }
     };
     Ok(View::of_section(Section::Groups, content).with_actions(actions))
 }
@@ -144,7 +147,7 @@ fn topics(visit: &Visit, group: &Group) -> Markup {
             Cell::Count(lag_of(topic)),
             Cell::Duration(queues.iter().map(|queue| queue.lag_ms).max().unwrap_or(0)),
             Cell::Phrase(tr!(
-                "ui-of",
+                "ui-fraction",
                 part = queues.iter().filter(|queue| queue.lag > 0).count(),
                 all = queues.len()
             )),
@@ -180,7 +183,7 @@ fn queues(visit: &Visit, all: &[QueueProgress]) -> Markup {
     };
     html! {
         (visit.table(tr!("ui-queues"), &table).controls(next_message))
-        @if queues.len() < all.len() { p.hint { (tr!("ui-these-are-first-queues", count = SHOWN_QUEUES_MAX)) } }
+        @if queues.len() < all.len() { p.hint { (tr!("ui-queues-truncated", count = SHOWN_QUEUES_MAX)) } }
     }
 }
 
@@ -201,9 +204,9 @@ pub(super) async fn dead_letters(visit: &mut Visit, query: ListDeadLetters) -> R
         html! { @if may_resend { input type="checkbox" form="selected" name="positions" value=(position) aria-label=(label); } }
     };
     let content = html! {
-        p.hint { (tr!("ui-consumers-have-given-up-on")) }
+        p.hint { (tr!("ui-hint-dead-letters")) }
         div.toolbar {
-            (visit.filter(tr!("ui-filter"), html! { (input(tr!("ui-key-or-body-contains"), "containing").value(&query.containing)) }))
+            (visit.filter(tr!("ui-filter"), html! { (input(tr!("ui-filter-message-text"), "containing").value(&query.containing)) }))
             @if may_resend {
                 div.controls {
                     form.inline #selected method="post" action=(action_url(&resend_all.clone().into())) {

@@ -43,7 +43,7 @@ pub(super) async fn layout(visit: &mut Visit) -> Result<View, Problem> {
             }
             h2 { (tr!("ui-nodes")) }
             (visit.table(tr!("ui-nodes-word"), &Table::of(&layout.nodes)).controls(decommission))
-            p.hint { (tr!("ui-to-add-node-start-it")) }
+            p.hint { (tr!("ui-hint-add-node")) }
             h2 { (tr!("ui-brokers")) }
             (visit.table(tr!("ui-brokers-word"), &Table::of(&layout.brokers)).controls(retire))
         }

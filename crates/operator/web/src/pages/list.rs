@@ -38,9 +38,9 @@ impl<T: DeserializeOwned> List<T> {
                 @if !is_unfinished || !self.page.items.is_empty() { (table) }
                 @if is_unfinished {
                     p.notice.info #progress role="status" data-wanted=[self.reached_ms.map(|_| size)] {
-                        (tr!("ui-search-goes-on-with-next"))
+                        (tr!("ui-search-unfinished"))
                         @if let Some(ms) = self.reached_ms {
-                            " " (tr!("ui-it-has-reached")) " " (cell(&Cell::Time(ms), usize::MAX))
+                            " " (tr!("ui-search-progress")) " " (cell(&Cell::Time(ms), usize::MAX))
                         }
                     }
                 }
@@ -78,7 +78,12 @@ pub(super) async fn list(
 pub(super) async fn message_list(visit: &mut Visit, query: impl Into<Request>) -> Result<Markup, Problem> {
     let list = List::<Message>::fetch(visit, query).await;
     or_mistake(list.map(|list| {
-        list.results(visit.messages(tr!("ui-such-messages"), &list.table, &list.page.items, |_| html! {}))
+        list.results(visit.messages(
+            tr!("ui-table-matching-messages"),
+            &list.table,
+            &list.page.items,
+            |_| html! {},
+        ))
     }))
 }
 

@@ -4,8 +4,8 @@ use maud::{Markup, html};
 use raftmq_api::table::Table;
 use raftmq_api::*;
 
-use super::stories::{COPIES_VIEW, stories};
 use super::list::{List, message_list, or_mistake};
+use super::stories::{COPIES_VIEW, stories};
 use super::topics::{TAIL_VIEW, TopicTab, send_form, topic_view};
 use crate::body::{BodyView, body};
 use crate::forms::{input, select_broker};
@@ -21,7 +21,7 @@ pub(super) async fn browse(visit: &mut Visit, query: ListMessages) -> Result<Vie
     let is_tail = visit.view.as_deref() == Some(TAIL_VIEW);
     let starts = [Choice::Newest, Choice::Oldest, Choice::Age, Choice::Time, Choice::Offset];
     let inputs = html! {
-        (input(tr!("ui-key-or-body-contains"), "containing").value(&query.containing))
+        (input(tr!("ui-filter-message-text"), "containing").value(&query.containing))
         (input(tr!("ui-tag"), "tag").value(&query.tag))
         (input(tr!("ui-sql92-filter"), "sql").value(&query.sql))
         (select_broker(&topic.summary.brokers, query.broker.as_deref()))
@@ -46,10 +46,10 @@ async fn tail(visit: &mut Visit, query: ListMessages) -> Result<Markup, Problem>
     let list = List::<Message>::fetch(visit, newest).await?;
     let newest_ms = list.page.items.first().map(|message| message.stored_ms);
     Ok(html! {
-        p.hint { (tr!("ui-new-messages-appear-at-top")) }
+        p.hint { (tr!("ui-hint-tail")) }
         p.notice.info #gap role="status" hidden {}
         div #tail data-live data-reached=[list.reached_ms] data-newest=[newest_ms] {
-            (visit.messages(tr!("ui-such-messages"), &list.table, &list.page.items, |_| html! {}))
+            (visit.messages(tr!("ui-table-matching-messages"), &list.table, &list.page.items, |_| html! {}))
         }
     })
 }
@@ -64,7 +64,7 @@ pub(super) async fn search(visit: &mut Visit, query: SearchMessages) -> Result<V
             (position(tr!("ui-until"), "until", &TIMES, query.until.as_deref()))
         }))
         @match query.clone() {
-            SearchMessages { key: None, id: None, topic: None, .. } => p.empty { (tr!("ui-enter-key-message-id-or")) },
+            SearchMessages { key: None, id: None, topic: None, .. } => p.empty { (tr!("ui-hint-search")) },
             SearchMessages { key: None, id: None, topic: Some(topic), since, until, sort, .. } => {
                 @let query = ListMessages { topic, from: since, until, sort, ..Default::default() };
                 (message_list(visit, query).await?)
@@ -94,7 +94,7 @@ pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, 
         is_current: view == shown,
     });
     let actions = html! {
-        (visit.link(tr!("ui-browse-its-queue-from-here"), "", from_here))
+        (visit.link(tr!("ui-browse-queue"), "", from_here))
         a.button href={ (url) "?format=body" } { (tr!("ui-download-body")) }
         (visit.message_buttons(message))
     };
@@ -103,14 +103,14 @@ pub(super) async fn message(visit: &mut Visit, get: GetMessage) -> Result<View, 
     let content = html! {
         div.beside {
             (facts(&details))
-            div { (tabs(tr!("ui-form-of-body"), views)) (body(&message.body, shown, Some(&url))) }
+            div { (tabs(tr!("ui-body-format"), views)) (body(&message.body, shown, Some(&url))) }
         }
         h2 { (tr!("ui-timeline")) }
         (visit.table(tr!("ui-events"), &Table::of(&details.timeline)))
         h2 { (tr!("ui-consumer-groups")) }
-        (visit.table(tr!("ui-consumer-groups-of-this-topic"), &consumption).controls(buttons))
+        (visit.table(tr!("ui-table-topic-groups"), &consumption).controls(buttons))
         @if !details.consumption.is_empty() {
-            p.hint { (tr!("ui-state-comes-from-consumer-group")) }
+            p.hint { (tr!("ui-hint-consumption")) }
         }
         h2 { (tr!("ui-properties")) }
         (visit.table(tr!("ui-properties-word"), &message.property_table()))

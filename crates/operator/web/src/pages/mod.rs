@@ -23,7 +23,7 @@ pub(crate) async fn view(visit: &mut Visit, query: Request) -> Result<View, Prob
         Request::ListBrokers(_) => cluster::brokers(visit).await,
         Request::GetBroker(get) => cluster::broker(visit, get).await,
         Request::GetLayout(_) => layout::layout(visit).await,
-Request::ListEvents(list) => cluster::events(visit, list).await,
+        Request::ListEvents(list) => cluster::events(visit, list).await,
         Request::ListArchives(list) => cluster::archives(visit, list).await,
         Request::ListTopics(list) => topics::topics(visit, list).await,
         Request::GetTopic(get) => topics::topic(visit, get).await,

@@ -14,9 +14,9 @@ use crate::visit::Visit;
 pub(super) async fn clients(visit: &mut Visit, list: ListClients) -> Result<View, Problem> {
     let content = html! {
         (visit.filter(tr!("ui-filter"), html! {
-            (input(tr!("ui-id-client-group-or-address"), "search").value(&list.search))
+            (input(tr!("ui-filter-clients"), "search").value(&list.search))
         }))
-        (live_list(visit, tr!("ui-such-clients"), list).await?)
+        (live_list(visit, tr!("ui-table-matching-clients"), list).await?)
     };
     Ok(View::of_section(Section::Clients, content))
 }
@@ -42,14 +42,14 @@ pub(super) async fn settings(visit: &mut Visit, query: ListSettings) -> Result<V
     };
     let content = html! {
         (visit.filter(tr!("ui-filter"), html! {
-            (input(tr!("ui-name-contains"), "search").value(&query.search))
-            (checkbox(tr!("ui-only-those-that-differ-from"), "changed", query.changed))
+            (input(tr!("ui-filter-name"), "search").value(&query.search))
+            (checkbox(tr!("ui-filter-changed-settings"), "changed", query.changed))
         }))
         h2 { (tr!("ui-brokers")) }
-        (visit.table(tr!("ui-such-settings-of-brokers"), &Table::of(&of_brokers)))
+        (visit.table(tr!("ui-table-matching-broker-settings"), &Table::of(&of_brokers)))
         h2 { (tr!("ui-node-label", node = visit.session.node)) }
-        p.hint { (tr!("ui-node-reads-these-settings-when")) }
-        (visit.table(tr!("ui-such-settings-of-this-node"), &Table::of(&of_node).without(&["Brokers"])))
+        p.hint { (tr!("ui-hint-node-settings")) }
+        (visit.table(tr!("ui-table-matching-node-settings"), &Table::of(&of_node).without(&["Brokers"])))
         (list.pager())
     };
     Ok(View::of_section(Section::Settings, content).with_actions(actions))

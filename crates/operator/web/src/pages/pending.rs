@@ -34,7 +34,7 @@ impl<T: serde::de::DeserializeOwned> PendingTable<'_, T> {
 
 /// Returns the name of a list's rows. A list that is empty because of its filter must not claim that nothing waits.
 fn name_of_rows(key: &Option<String>, unfiltered: String) -> String {
-    if key.is_some() { tr!("ui-such-messages") } else { unfiltered }
+    if key.is_some() { tr!("ui-table-matching-messages") } else { unfiltered }
 }
 
 fn delayed_table<'a>(name: String, columns: &'a [&'a str]) -> PendingTable<'a, DelayedMessage> {
@@ -61,7 +61,7 @@ pub(super) async fn delayed(visit: &mut Visit, query: ListDelayed) -> Result<Vie
     let filter = visit.filter(
         tr!("ui-filter"),
         html! {
-            (input(tr!("ui-whole-key-or-id"), "key").value(&query.key))
+            (input(tr!("ui-filter-key"), "key").value(&query.key))
             (input(tr!("ui-topic"), "topic").topics().value(&query.topic))
         },
     );
@@ -84,7 +84,7 @@ pub(super) async fn retries(visit: &mut Visit, query: ListRetries) -> Result<Vie
     let list = List::<DelayedMessage>::fetch(visit, query).await?;
     let table = delayed_table(tr!("ui-waiting-retries"), &["Due", "Retries", "Tag", "Keys", BODY]);
     let content = html! {
-        p.hint { (tr!("ui-consumers-have-failed-to-process")) }
+        p.hint { (tr!("ui-hint-retries")) }
         (table.render(visit, &list, |_| html! {}))
     };
     Ok(group_view(visit, &group, GroupTab::Retries, content))
@@ -119,7 +119,7 @@ pub(super) async fn in_flight(visit: &mut Visit, query: ListInFlight) -> Result<
         key: |message| format!("{}/{}", message.topic, message.position()),
     };
     let content = html! {
-        p.hint { (tr!("ui-consumers-have-popped-these-messages")) }
+        p.hint { (tr!("ui-hint-in-flight")) }
         (table.render(visit, &list, controls))
     };
     Ok(group_view(visit, &group, GroupTab::InFlight, content))
@@ -136,7 +136,7 @@ pub(super) async fn transactions(visit: &mut Visit, query: ListTransactions) -> 
     };
     let content = html! {
         (visit.filter(tr!("ui-filter"), html! {
-            (input(tr!("ui-whole-key-or-id"), "key").value(&query.key))
+            (input(tr!("ui-filter-key"), "key").value(&query.key))
             (input(tr!("ui-producer-group"), "group").value(&query.group))
         }))
         (table.render(visit, &list, controls))

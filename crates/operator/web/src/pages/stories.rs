@@ -32,7 +32,8 @@ impl Story {
         };
         let Cell::State(state, severity) = worst.state_cell() else { return unknown };
         let alike = details.consumption.iter().filter(|other| other.state_cell().readable() == state);
-        let names = alike.enumerate().map(|(at, one)| if at < NAMED_GROUPS_MAX { one.group.as_str() } else { "…" });
+        let names =
+            alike.enumerate().map(|(at, one)| if at < NAMED_GROUPS_MAX { one.group.as_str() } else { "…" });
         let groups = Vec::from_iter(names.take(NAMED_GROUPS_MAX + 1)).join(", ");
         Cell::State(tr!("ui-outcome-of-groups", state, groups), severity)
     }
@@ -48,7 +49,11 @@ impl Story {
         let dead_letter = self.details.as_ref().and_then(|details| {
             let dead = details.worst_consumption().filter(|worst| worst.state == ConsumptionState::Dead)?;
             let topic = dlq_topic(dead.owner.as_ref().unwrap_or(&dead.group));
-            let place = details.timeline.iter().filter_map(|event| event.message.as_ref()).rfind(|copy| copy.topic == topic)?;
+            let place = details
+                .timeline
+                .iter()
+                .filter_map(|event| event.message.as_ref())
+                .rfind(|copy| copy.topic == topic)?;
             Some(Message { topic, queue: place.queue, offset: place.offset, ..self.message.clone() })
         });
         visit.message_buttons(dead_letter.as_ref().unwrap_or(&self.message))
@@ -72,15 +77,17 @@ pub(super) async fn stories(visit: &mut Visit, query: SearchMessages) -> Result<
         .with_column("Topic", stories.iter().map(Story::topic))
         .with_column("Outcome", stories.iter().map(Story::outcome))
         .only(&["Stored", "Topic", "Outcome", "Tag", "Keys", BODY]);
-    let timeline = |story: &Story| html! {
-        @if let Some(details) = &story.details { (fixed_table(tr!("ui-events"), &Table::of(&details.timeline).without(&["Message"]))) }
+    let timeline = |story: &Story| {
+        html! {
+            @if let Some(details) = &story.details { (fixed_table(tr!("ui-events"), &Table::of(&details.timeline).without(&["Message"]))) }
+        }
     };
     let opened = |at: usize| {
         let message = &stories[at].message;
         html! { (visit.opened(Some(&message.body), Some(&message.query()), html! {})) @if at > 0 { (timeline(&stories[at])) } }
     };
     Ok(html! {
-        (visit.table(tr!("ui-such-messages"), &table).opening(BODY, opened).controls(|at| stories[at].buttons(visit)))
+        (visit.table(tr!("ui-table-matching-messages"), &table).opening(BODY, opened).controls(|at| stories[at].buttons(visit)))
         @if stories.len() < distinct.len() { p.hint { (tr!("ui-further-timelines", shown = stories.len(), found = distinct.len())) } }
         @if let Some(first) = stories.first() {
             h2 { (tr!("ui-timeline")) " " bdi.long { (first.topic().readable()) " " (text::one_line(&first.message.id)) } }

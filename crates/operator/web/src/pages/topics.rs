@@ -42,30 +42,30 @@ pub(super) async fn topics(visit: &mut Visit, list: ListTopics) -> Result<View, 
             (input(tr!("ui-name"), "topic").new_name())
             (input(tr!("ui-queues-on-each-broker"), "queues").count().value(&Some(DEFAULT_QUEUES)))
             (pickers::topic_attributes(&tr!("ui-default")))
-            (input(tr!("ui-broker"), "broker").hint(tr!("ui-empty-for-all")))
+            (input(tr!("ui-broker"), "broker").hint(tr!("ui-hint-default-all")))
             (checkbox(tr!("ui-ordered"), "ordered", false))
-            (input(tr!("ui-further-attributes"), "attributes").lines().hint(tr!("ui-one-name-value-on-each-label")))
+            (input(tr!("ui-further-attributes"), "attributes").lines().hint(tr!("ui-hint-pairs")))
         }))
     };
     let content = html! {
         (visit.filter(tr!("ui-filter"), html! {
-            (input(tr!("ui-name-contains"), "search").value(&list.search))
-            (checkbox(tr!("ui-with-retry-dead-letter-and"), "all", list.all))
+            (input(tr!("ui-filter-name"), "search").value(&list.search))
+            (checkbox(tr!("ui-filter-system-topics"), "all", list.all))
         }))
-        div #list data-live { (topics.results(html! { (visit.table(tr!("ui-such-topics"), &table)) })) }
+        div #list data-live { (topics.results(html! { (visit.table(tr!("ui-table-matching-topics"), &table)) })) }
     };
     Ok(View::of_section(Section::Topics, content).with_actions(actions))
 }
 
 pub(super) async fn lite_topics(visit: &mut Visit, list: ListLiteTopics) -> Result<View, Problem> {
     let (title, rows) = match &list.topic {
-        Some(parent) => (tr!("ui-lite-topics-of", parent), tr!("ui-such-lite-topics")),
-        None => (tr!("ui-light-queues"), tr!("ui-such-light-queues")),
+        Some(parent) => (tr!("ui-lite-topics-of", parent), tr!("ui-table-matching-lite-topics")),
+        None => (tr!("ui-light-queues"), tr!("ui-table-matching-light-queues")),
     };
     let content = html! {
         (visit.filter(tr!("ui-filter"), html! {
-            (input(tr!("ui-topic"), "topic").topics().value(&list.topic).hint(tr!("ui-empty-for-light-queues")))
-            (input(tr!("ui-name"), "name").value(&list.name).hint(tr!("ui-empty-for-all")))
+            (input(tr!("ui-topic"), "topic").topics().value(&list.topic).hint(tr!("ui-hint-lite-parent")))
+            (input(tr!("ui-name"), "name").value(&list.name).hint(tr!("ui-hint-default-all")))
             (input(tr!("ui-consumer-group"), "group").groups().value(&list.group))
         }))
         (live_list(visit, rows, list).await?)
@@ -108,11 +108,11 @@ pub(super) fn send_form(visit: &Visit, topic: &Topic) -> Markup {
     let inputs = html! {
         (input(tr!("ui-body"), "body").lines().required())
         (input(tr!("ui-tag"), "tag"))
-        (input(tr!("ui-keys"), "keys").hint(tr!("ui-separated-by-spaces")))
+        (input(tr!("ui-keys"), "keys").hint(tr!("ui-hint-keys")))
         (pickers::duration(tr!("ui-delay"), "delay", tr!("cell-none")))
         @if has_type(topic, "PRIORITY") { (input(tr!("ui-priority"), "priority").number()) }
         @if has_type(topic, "LITE") { (input(tr!("ui-lite-topic"), "lite_topic")) }
-        (input(tr!("ui-properties"), "properties").lines().hint(tr!("ui-one-name-value-on-each-label")))
+        (input(tr!("ui-properties"), "properties").lines().hint(tr!("ui-hint-pairs")))
     };
     let send = SendMessage { topic: topic.summary.name.clone(), ..Default::default() };
     html! { @if !is_light_queue(topic) { (visit.form(tr!("ui-send-message"), send, &["topic"], inputs)) } }
@@ -140,7 +140,7 @@ pub(super) async fn topic(visit: &mut Visit, get: GetTopic) -> Result<View, Prob
     };
     let content = html! {
         div #figures data-live { (figures_of(&topic.summary, &["Messages", "Size", "Stored/s (1 min)", "Retention", "Type"])) }
-        div #history data-live { (plot(tr!("ui-messages-second-by-minute"), &[stored])) }
+        div #history data-live { (plot(tr!("ui-chart-throughput"), &[stored])) }
         div #tables data-live {
             h2 { (tr!("ui-consumer-groups")) } (visit.table(tr!("ui-consumer-groups-word"), &Table::of(&topic.groups)))
             h2 { (tr!("ui-queues-label")) } (visit.table(tr!("ui-queues"), &Table::of(&topic.queue_offsets)).controls(browse))
@@ -168,10 +168,10 @@ fn settings(visit: &Visit, topic: &Topic) -> Markup {
                     (pickers::topic_attributes(&tr!("ui-unchanged")))
                     (select(tr!("ui-permission"), "permission", permissions, None))
                     (switch(tr!("ui-ordered"), "ordered", topic.configs.iter().any(|config| config.ordered)))
-                    (input(tr!("ui-read-queues"), "read_queues").number().hint(tr!("ui-empty-for-unchanged")))
-                    (input(tr!("ui-write-queues"), "write_queues").number().hint(tr!("ui-empty-for-unchanged")))
+                    (input(tr!("ui-read-queues"), "read_queues").number().hint(tr!("ui-hint-default-unchanged")))
+                    (input(tr!("ui-write-queues"), "write_queues").number().hint(tr!("ui-hint-default-unchanged")))
                     (select_broker(&topic.summary.brokers, None))
-                    (input(tr!("ui-further-attributes"), "attributes").lines().hint(tr!("ui-one-name-value-on-each")))
+                    (input(tr!("ui-further-attributes"), "attributes").lines().hint(tr!("ui-hint-change-attributes")))
                 }))
                 (visit.form(tr!("ui-resize-topic"), ResizeTopic { topic: name(), ..Default::default() }, &["topic"], html! {
                     (input(tr!("ui-queues-on-each-broker"), "queues").number().required())

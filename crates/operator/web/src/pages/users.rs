@@ -11,19 +11,19 @@ use crate::widgets::facts;
 
 fn roles() -> [(&'static str, String); 4] {
     [
-        ("none", tr!("ui-none-only-clients")),
-        ("view", tr!("ui-view-reads-states")),
-        ("operate", tr!("ui-operate-also-settings-and-leaders")),
-        ("own", tr!("ui-own-everything")),
+        ("none", tr!("ui-role-none")),
+        ("view", tr!("ui-role-view")),
+        ("operate", tr!("ui-role-operate")),
+        ("own", tr!("ui-role-own")),
     ]
 }
 
 fn rule_inputs() -> Markup {
     html! {
-        (input(tr!("ui-allow"), "allow").lines().hint(tr!("ui-one-rule-on-each-line")))
-        (input(tr!("ui-deny"), "deny").lines().hint(tr!("ui-earlier-denials-stay")))
-        (input(tr!("ui-requests-second"), "requests_per_second").number().hint(tr!("ui-0-for-any")))
-        (input(tr!("ui-bytes-second"), "bytes_per_second").number().hint(tr!("ui-0-for-any")))
+        (input(tr!("ui-allow"), "allow").lines().hint(tr!("ui-hint-rules")))
+        (input(tr!("ui-deny"), "deny").lines().hint(tr!("ui-hint-denials")))
+        (input(tr!("ui-request-rate"), "requests_per_second").number().hint(tr!("ui-hint-limit")))
+        (input(tr!("ui-byte-rate"), "bytes_per_second").number().hint(tr!("ui-hint-limit")))
     }
 }
 
@@ -31,13 +31,13 @@ pub(super) async fn users(visit: &mut Visit, query: ListUsers) -> Result<View, P
     let actions = html! {
         (visit.form(tr!("ui-create-user"), PutUser { create: true, ..Default::default() }, &["create"], html! {
             (input(tr!("ui-name"), "name").required())
-            (input(tr!("ui-secret"), "secret").password().required().hint(tr!("ui-it-cannot-be-shown-again")))
+            (input(tr!("ui-secret"), "secret").password().required().hint(tr!("ui-hint-secret")))
             (select(tr!("ui-role"), "role", roles(), None))
             (rule_inputs())
         }))
     };
     let content = html! {
-        @if visit.session.user.is_none() { p.notice.info { (tr!("ui-access-control-is-off-so")) } }
+        @if visit.session.user.is_none() { p.notice.info { (tr!("ui-hint-acl-off")) } }
         (list(visit, tr!("ui-users-word"), query).await?)
     };
     Ok(View::of_section(Section::Users, content).with_actions(actions))
@@ -47,12 +47,12 @@ pub(super) async fn user(visit: &mut Visit, get: GetUser) -> Result<View, Proble
     let user = visit.call(get).await?;
     let actions = html! {
         (visit.form(tr!("ui-change-user"), PutUser { name: user.name.clone(), ..Default::default() }, &["name"], html! {
-            (input(tr!("ui-new-secret"), "secret").password().hint(tr!("ui-empty-for-unchanged")))
+            (input(tr!("ui-new-secret"), "secret").password().hint(tr!("ui-hint-default-unchanged")))
             (select(tr!("ui-role"), "role", [("", tr!("ui-unchanged"))].into_iter().chain(roles()), None))
             (switch(tr!("ui-enabled"), "enabled", user.is_enabled))
             (rule_inputs())
-            (input(tr!("ui-remove-permissions-and-denials-for"), "revoke").lines()
-                .hint(tr!("ui-one-resource-on-each-line")))
+            (input(tr!("ui-clear-rules"), "revoke").lines()
+                .hint(tr!("ui-hint-resources")))
         }))
         (visit.button(tr!("ui-delete-user"), "", DeleteUser { name: user.name.clone(), ..Default::default() }))
     };
@@ -65,10 +65,10 @@ pub(super) async fn user(visit: &mut Visit, get: GetUser) -> Result<View, Proble
 pub(super) async fn audit(visit: &mut Visit, query: ListAudit) -> Result<View, Problem> {
     let content = html! {
         (visit.filter(tr!("ui-filter"), html! {
-            (input(tr!("ui-user-request-or-outcome-contains"), "search").value(&query.search))
-            (input(tr!("ui-entries"), "limit").number().value(&query.limit).hint(tr!("ui-up-to-1-000")))
+            (input(tr!("ui-filter-audit"), "search").value(&query.search))
+            (input(tr!("ui-entries"), "limit").number().value(&query.limit).hint(tr!("ui-hint-audit-limit")))
         }))
-        (live_list(visit, tr!("ui-such-entries"), query).await?)
+        (live_list(visit, tr!("ui-table-matching-entries"), query).await?)
     };
     Ok(View::of_section(Section::Audit, content))
 }

@@ -32,7 +32,11 @@ impl SubscriptionPlan<'_> {
         };
         ready.follow_group(group);
         let client_id = receive.client_id.clone().filter(|_| !lite.is_wildcard);
-        let subscriber = client_id.map(|client_id| Subscriber { group: group.name.clone(), parent: parent.name.clone(), client_id });
+        let subscriber = client_id.map(|client_id| Subscriber {
+            group: group.name.clone(),
+            parent: parent.name.clone(),
+            client_id,
+        });
         if let Some(subscriber) = &subscriber {
             let replica = &self.sources.replica;
             let names = replica.state().lite_subscriptions.names_of(subscriber);
@@ -75,8 +79,12 @@ impl SubscriptionPlan<'_> {
             let is_read =
                 |child: &ChildQueue<'_>| ready.is_wildcard || ready.names.contains(child.name.as_str());
             let Some(child) = children.get(self.topic, queue_id).filter(is_read) else { continue };
-            let is_done =
-                self.collect_child(collection, parent, &ChildReader::new(&self.sources.replica, child), subscriber);
+            let is_done = self.collect_child(
+                collection,
+                parent,
+                &ChildReader::new(&self.sources.replica, child),
+                subscriber,
+            );
             if is_done != Ok(true) {
                 deferred.push(queue_id);
                 outcome = is_done.map(drop);
@@ -102,7 +110,8 @@ impl SubscriptionPlan<'_> {
         let offsets = child.offsets();
         let (leases, cursor) = self.look_at(source);
         // An eviction comes before its rewind, so a client that still has the name has not seen its successor's cursor.
-        let is_evicted = subscriber.is_some_and(|own| !state.lite_subscriptions.names_of(own).contains(child.name()));
+        let is_evicted =
+            subscriber.is_some_and(|own| !state.lite_subscriptions.names_of(own).contains(child.name()));
         self.cursors.extend(cursor.filter(|_| !is_evicted).map(|cursor| (source, cursor)));
         if is_evicted || leases.is_none() && (offsets.is_empty() || cursor >= Some(offsets.end)) {
             return Ok(true);
