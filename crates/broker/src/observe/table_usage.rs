@@ -336,6 +336,13 @@ fn measure_soft_limits(state: &State, limits: TableLimits) -> Vec<TableUsage> {
             remedy: "delete unused topics",
         },
         TableUsage {
+            label: "skip_bytes",
+            what: "bytes in the record of skipped messages",
+            count: state.offsets.skips.usage().0,
+            limit: Some(state.offsets.skips.usage().1),
+            remedy: "delete unused consumer groups, or let timelines forget the earlier messages",
+        },
+        TableUsage {
             label: "carried_records",
             what: "records of carried messages",
             count: state.carried.parcel_count(),
@@ -395,7 +402,7 @@ mod tests {
     };
 
     /// These tables have a fixed size. Every other table needs a metric, or that of a table that bounds it.
-    const TABLES_WITHOUT_METRIC: [&str; 3] = ["delay", "removals", "settings"];
+    const TABLES_WITHOUT_METRIC: [&str; 4] = ["events", "delay", "removals", "settings"];
 
     fn usages_of(state: &State) -> Vec<TableUsage> {
         measure(

@@ -140,6 +140,11 @@ impl Skips {
         self.0.read().begin.is_some()
     }
 
+    /// Returns the estimated size in bytes, and its limit.
+    pub(crate) fn usage(&self) -> (usize, usize) {
+        (self.0.read().bytes, BYTES_MAX)
+    }
+
     pub(crate) fn history(&self, group: &str, topic: &str) -> ReadingHistory {
         let table = self.0.read();
         let own = table.by_group.get(group).and_then(|topics| topics.get(topic)).cloned().unwrap_or_default();
