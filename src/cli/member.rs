@@ -197,9 +197,9 @@ impl Group<'_> {
         if is_json {
             return print_json(&self.operator.fetch(GetBroker { broker: self.broker.clone() }).await?);
         }
-        let members = self.state().await?.members;
-        note(&format!("The members of {}:", self.broker));
-        print_members(&members)
+        print_members(&self.state().await?.members)?;
+        note(&format!("These are the members of {}.", self.broker));
+        Ok(())
     }
 }
 

@@ -106,7 +106,12 @@ pub(crate) fn open_store(
     // The command opens all files that a broker derives from the log, such as ConsumeQueues and indexes, and rebuilds those that
     // are missing.
     let views = Views::new(&OpenFiles::for_world(world), dir, DedupWindow::default());
-    Store::open(options, views.derived, world).context("open the directory")
+    match Store::open(options, views.derived, world) {
+        Err(error @ StoreError::InUse { .. }) => {
+            anyhow::bail!("{error}: stop the node that uses this directory")
+        }
+        opened => opened.context("open the directory"),
+    }
 }
 
 /// Prints the state of the directory and which other voters are reachable. Returns this member's Raft address if the recovery is

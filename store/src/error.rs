@@ -49,7 +49,7 @@ pub enum StoreError {
         wanted: String,
     },
     /// Another process has the directory open.
-    #[error("{} is in use by another process: stop the node that runs in this directory", path.display())]
+    #[error("{} is in use by another process", path.display())]
     InUse {
         /// The lock file in that directory.
         path: PathBuf,

@@ -30,7 +30,7 @@ use crate::network::client_connection::{
     CLIENT_ADDRESS_FIELD, CLIENT_CONNECTION_FIELD, ClientConnection, RemoteClient,
 };
 use crate::network::mux::{MuxEvent, MuxReader, MuxSession};
-use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED, CLIENT_DISCONNECTED, PROBE_ANSWERED};
+use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED, CLIENT_DISCONNECTED};
 use crate::network::pieces::{POSITIONS_ACCEPTED, READ_RECORD};
 use crate::reply::Refusal;
 use crate::{name_servers::name_server, remoting::connection};
@@ -315,12 +315,6 @@ fn apply_client_update(context: &Arc<GroupContext>, number: u64, mux: &Arc<MuxSe
             .map_err(Refusal::from),
         ANSWER_ARRIVED => return crate::grpc::clients::accept_arrival(context, command),
         ANSWER_DROPPED => return crate::grpc::clients::accept_drop(context, command),
-        PROBE_ANSWERED => {
-            if let Ok(opaque) = command.body[..].try_into() {
-                context.echoes.complete(i32::from_be_bytes(opaque), address);
-            }
-            Ok(())
-        }
         CLIENT_DISCONNECTED => {
             context.rebalance_notifier.add_groups(context.broker.clients().connection_closed(id));
             Ok(())

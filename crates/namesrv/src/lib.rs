@@ -25,6 +25,7 @@ mod address_shares;
 pub mod fuzzing;
 mod handler;
 mod kv;
+mod numeric_routes;
 mod permissions;
 mod server;
 mod settings;

@@ -75,7 +75,11 @@ fn print_message(details: &MessageDetails) -> anyhow::Result<()> {
     let rest = if (shown.len() as u64) < body.body_bytes { "\n… --body prints all of it" } else { "" };
     Ok(print_line(format_args!(
         "\n{}{rest}",
-        if body.is_base64 { hex_dump(shown) } else { many_lines(shown) }
+        if body.is_base64 {
+            hex_dump(shown)
+        } else {
+            many_lines(Body::new(&bytes, SHOWN_BYTES_MAX).readable())
+        }
     ))?)
 }
 

@@ -8,6 +8,7 @@ use raftmq_api::text::{counted, many_lines, one_line, safe_json, shortened};
 use raftmq_api::*;
 use raftmq_message::child::is_light_queue;
 use raftmq_message::matched_texts::EARLIER_RELEASE;
+use raftmq_message::topic::dlq_topic;
 use raftmq_world::World;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -248,6 +249,10 @@ impl Operator {
             _ => self.fetch(request.clone()).await?,
         };
         match request.table_of(&answer)? {
+            Some(table) if matches!(request, Request::ListGroups(_)) && !self.args.csv => {
+                let groups = split_answer::<Page<GroupSummary>>(&answer)?.0.items;
+                self.print_list(&table.with_column("State", groups.iter().map(GroupSummary::health)), &answer)
+            }
             Some(table) => self.print_list(&table, &answer),
             None if self.args.json => print_json(&answer),
             None if self.args.csv => Err(no_list()),
@@ -282,11 +287,29 @@ impl Operator {
         {
             risks.push(spread_warning());
         }
+        if let Request::ResendDeadLetters(resend) = request {
+            risks.extend(Box::pin(self.earlier_resend(resend)).await);
+        }
         if needs_yes {
             self.name_cluster().await?;
             return confirm(&risks.join(" "));
         }
         if risks.is_empty() { Ok(()) } else { self.confirm_at_terminal(&risks.join(" ")).await }
+    }
+
+    /// Names the first of the chosen dead letters that has been resent already, if the user may read it.
+    async fn earlier_resend(&self, resend: &ResendDeadLetters) -> Option<String> {
+        for position in &resend.positions {
+            let (broker, queue, offset) = parse_position(position).ok()?;
+            let get =
+                GetMessage { topic: dlq_topic(&resend.group), broker: broker.to_owned(), queue, offset };
+            if self.fetch_quietly(get).await.ok()?["resent_ms"].is_i64() {
+                return Some(format!(
+                    "The dead letter {position} has been resent before, so its consumer gets it once more."
+                ));
+            }
+        }
+        None
     }
 
     /// Returns true if a creation adds an existing topic to further broker groups, and `None` if no topic is found.

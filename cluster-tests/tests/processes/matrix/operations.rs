@@ -364,9 +364,11 @@ fn require_resent(cell: &Cell, site: &Site) -> Result<()> {
     let original = site.api(search)?.items.pop().context("the original is not found")?;
     let details = site.api(original.query())?;
     let events = details.timeline.iter().filter(|event| event.group.as_ref() == Some(&group));
-    let kinds: Vec<_> = events.map(|event| event.kind).collect();
+    let kinds: Vec<_> = events.map(|event| (event.kind, event.skipped.map(|skip| skip.cause))).collect();
+    // This test acknowledges its messages through the operators' API.
+    let acknowledged = (EventKind::Unknown, Some(raftmq_api::SkipReason::AcknowledgedByOperator));
     ensure!(
-        kinds.contains(&EventKind::Resent) && kinds.last() == Some(&EventKind::Consumed),
+        kinds.contains(&(EventKind::Resent, None)) && kinds.last() == Some(&acknowledged),
         "the timeline is {kinds:?}"
     );
 

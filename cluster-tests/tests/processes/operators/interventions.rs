@@ -377,6 +377,7 @@ fn timeline_remembers_a_late_start_and_an_earlier_filter() {
     });
     join(&mut shop, "picky", PUSH, "rare");
     commit(&mut shop, "picky");
+    shop.call(0, request::UNREGISTER_CLIENT, json!({ "clientID": "host-1@7", "consumerGroup": "picky" }), "");
     join(&mut shop, "picky", PUSH, "*");
     wait_until("the new filter", || {
         [0, 2].map(|at| passage(&shop, "picky", "Orders", at)) == ["filtered", "waiting"]

@@ -140,7 +140,7 @@ fn operators_see_and_change_lite_topics_and_priorities() {
     wait_for_lag(&shop, 1, 1);
     shop.expect("group in-flight agents", "bob");
     let message = shop.get("/topics/Chats/messages/broker-a/0/0");
-    assert_eq!(column(&message["consumption"], "state"), json!(["consumed"]));
+    assert_eq!(message["consumption"][0]["skipped"]["cause"], "skipped_by_reset");
     shop.run("group acknowledge agents Chats broker-a/0/1 --yes");
     wait_for_lag(&shop, 0, 0);
     let reset = json!({ "topic": "Chats", "group": "agents", "timestamp": "0" });

@@ -298,13 +298,19 @@ async fn message_groups_stay_although_a_broker_group_is_down_at_the_first_send_o
     let of_a = stored_in(0).await;
     assert!((1..10).contains(&of_a));
     cluster.start(&[4]);
-    wait_until("the change", || cluster.run(1, "topic change Parcels --permission read --yes").0 == 0);
-    assert_eq!(stored_in(1).await, 0);
-    cluster.succeed(1, "topic change Parcels --permission both --yes");
-    for key in 0..10 {
-        store(client, &keyed(2, key)).await;
+    route(client, "Parcels", 2).await;
+    for (round, permission) in [(1, "both"), (2, "read"), (3, "both")] {
+        cluster.succeed(1, &format!("topic change Parcels --permission {permission} --yes"));
+        for key in 0..10 {
+            let repeating = async {
+                while code(client, Method::SendMessage, &keyed(round, key)).await != Code::Ok {
+                    tokio::time::sleep(TIMEOUT / 300).await;
+                }
+            };
+            tokio::time::timeout(TIMEOUT, repeating).await.unwrap();
+        }
     }
-    wait_until("the same queues", || queue_lengths(&cluster, "Parcels") == [2 * of_a, 10 - of_a]);
+    wait_until("the same queues", || queue_lengths(&cluster, "Parcels") == [4 * of_a, 3 * (10 - of_a)]);
     wait_until("the events", || {
         cluster.succeed(5, "cluster events").contains("Finished: Add the broker group broker-b")
     });

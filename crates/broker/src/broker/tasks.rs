@@ -96,7 +96,12 @@ impl<C: Connection> Broker<C> {
 
     async fn record_history(&self) {
         let replica = &self.replica;
-        let filters = FilterRecorder { replica, clients: &self.clients, offsets: &self.offsets };
+        let filters = FilterRecorder {
+            replica,
+            clients: &self.clients,
+            offsets: &self.offsets,
+            traffic: &self.traffic,
+        };
         let events = EventWriter(replica);
         tokio::join!(biased; run_while_leading(replica, &filters), run_while_leading(replica, &events));
     }

@@ -12,6 +12,7 @@ use crate::consume::offsets::PendingOffsets;
 use crate::consume::skips::step_command;
 use crate::error::Error;
 use crate::leader::{Entry, LeaderTask, Leadership};
+use crate::observe::traffic::Traffic;
 use crate::replica::Replica;
 use crate::state::{FilterTexts, HISTORY_FEATURE_LEVEL, ReadingStep, SkipCommand, Skips};
 
@@ -25,6 +26,7 @@ pub(crate) struct FilterRecorder<'a, C: Connection> {
     pub(crate) replica: &'a Replica,
     pub(crate) clients: &'a ClientRegistry<C>,
     pub(crate) offsets: &'a PendingOffsets,
+    pub(crate) traffic: &'a Traffic,
 }
 
 impl<C: Connection> LeaderTask for FilterRecorder<'_, C> {
@@ -71,7 +73,15 @@ impl<C: Connection> FilterRecorder<'_, C> {
             if *state.offsets.skips.history(group, &topic).latest_filters() != filters {
                 let queues = 0..state.topics.get(&topic).map_or(0, |known| known.queues());
                 let cursors = queues
-                    .filter_map(|id| Some((id, self.offsets.cursor(state, group, &topic, id)?)))
+                    .filter_map(|id| {
+                        let cursor = self.offsets.cursor(state, group, &topic, id).unwrap_or(0);
+                        let pulled = self
+                            .traffic
+                            .last_pull(group, &topic, id)
+                            .and_then(|pull| pull.offset.try_into().ok());
+                        let end = pulled.unwrap_or(0).max(cursor);
+                        (end > 0).then_some((id, cursor..end))
+                    })
                     .collect();
                 commands.extend(step_command(
                     self.replica,

@@ -24,6 +24,10 @@ pub enum Incident {
     Restart {
         node: u64,
     },
+    /// The leader had lost its majority for this time, and has it back.
+    Outage {
+        duration_ms: u64,
+    },
     /// A change of the layout has begun or ended. The operators' service writes and reads this text.
     Layout(String),
     Reset {

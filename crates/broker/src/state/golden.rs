@@ -407,7 +407,7 @@ fn changes() -> Vec<(&'static str, Change)> {
             "filters changed",
             reading_step(ReadingStep::Filters {
                 filters: [("TAG".into(), "a".into())].into(),
-                cursors: vec![(1, 2)],
+                cursors: vec![(1, 2..3)],
             }),
         ),
         ("events added", change::<Events>(sample_events())),
@@ -438,6 +438,7 @@ fn sample_events() -> EventList {
     });
     let others = [
         Incident::Restart { node: 1 },
+        Incident::Outage { duration_ms: 1 },
         Incident::Layout("{}".into()),
         Incident::Reset { group: "g".into(), topic: "t".into() },
         Incident::EarlyDeletion { full_node: Some(1) },

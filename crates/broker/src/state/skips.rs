@@ -51,10 +51,10 @@ pub(crate) type FilterTexts = BTreeSet<(String, String)>;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadingStep {
     Jumps(Vec<Span>),
-    /// These filters apply from the given offset of each queue on.
+    /// The filters change within a range of each queue: that of the messages which are fetched, but not committed.
     Filters {
         filters: FilterTexts,
-        cursors: Vec<(u32, u64)>,
+        cursors: Vec<(u32, Range<u64>)>,
     },
 }
 

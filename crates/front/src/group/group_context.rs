@@ -37,7 +37,6 @@ use crate::limits::{
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
 use crate::network::connections::Connections;
-use crate::network::echoes::Echoes;
 use crate::network::grpc_clients::GrpcClients;
 use crate::network::in_flight::InFlightOperations;
 use crate::network::mux_sessions::MuxSessions;
@@ -62,7 +61,6 @@ pub(crate) struct GroupContext {
     pub(crate) survey_times: SurveyTimes,
     /// The store host that each other member has announced, by node.
     pub(crate) store_hosts: Mutex<BTreeMap<u64, SocketAddr>>,
-    pub(crate) echoes: Echoes,
     pub(crate) late_starts: LateStarts,
     /// Exclusive groups share these locks, by the hash of their names; see `grpc/lite_relay.rs`.
     pub(crate) lite_relay_turns: [tokio::sync::Mutex<()>; 32],
@@ -146,7 +144,6 @@ impl GroupContext {
             survey_times: SurveyTimes::default(),
             in_contact_since: Instant::now().into(),
             store_hosts: Mutex::default(),
-            echoes: Echoes::default(),
             late_starts: LateStarts::default(),
             lite_relay_turns: Default::default(),
             contact: tokio::sync::watch::Sender::new(Contact::Starting),

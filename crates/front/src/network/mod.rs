@@ -7,7 +7,6 @@
 //! | `channel` | output side of a client's connection |
 //! | `client_connection` | access to a client of this or another member |
 //! | `connections` | open connections of a group |
-//! | `echoes` | answers that arrive over another connection than their request |
 //! | `gauge`, `in_flight` | counters of bytes and of open operations |
 //! | `grpc_connection`, `grpc_client`, `grpc_clients` | a gRPC connection, a client on it, and the table of both |
 //! | `mux`, `mux_sessions` | multiplexed connection between two members, and the table of these connections |
@@ -22,7 +21,6 @@ pub(crate) mod calls;
 pub(crate) mod channel;
 pub(crate) mod client_connection;
 pub(crate) mod connections;
-pub(crate) mod echoes;
 pub(crate) mod gauge;
 pub(crate) mod grpc_client;
 pub(crate) mod grpc_clients;

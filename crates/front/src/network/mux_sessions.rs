@@ -23,8 +23,6 @@ pub(crate) const REPLIES_MISSED: i32 = 100_002;
 pub(crate) const ANSWER_ARRIVED: i32 = 100_020;
 /// Request code between members: a push consumer's receive was interrupted, and has delivered no message.
 pub(crate) const ANSWER_DROPPED: i32 = 100_021;
-/// Request code between members: a client has answered another member's probe. The body has the `opaque` of that probe.
-pub(crate) const PROBE_ANSWERED: i32 = 100_022;
 /// Ext field of [`REPLIES_MISSED`]: the time for which the client has waited for answers, in ms.
 pub(crate) const MISSED_MS_FIELD: &str = "missedMs";
 

@@ -32,7 +32,6 @@ use crate::remoting::hand_backs::{self, Keeper, SendBackWatch};
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::request_dispatcher::RequestDispatcher;
 use crate::remoting::request_journal::RequestJournal;
-use crate::remoting::second_connection::{self, SecondConnection, SendBacksLost};
 use crate::reply::Refusal;
 
 /// Reason why the broker closes a connection.
@@ -48,8 +47,6 @@ enum ConnectionError {
     BufferedInput(#[from] ShareExceeded),
     #[error("a request has not arrived completely in time")]
     SlowSender,
-    #[error(transparent)]
-    SendBacks(#[from] SendBacksLost),
 }
 
 /// Serves a stream over which another member forwards the requests of one of its clients. These requests are
@@ -88,7 +85,6 @@ pub(crate) fn spawn_connection(
         forwarder: None,
         held_requests: None,
         send_backs: SendBackWatch::default(),
-        second_connection: SecondConnection::default(),
         is_new: inherited.is_none(),
         other_protocol: None,
         journal: None,
@@ -112,7 +108,6 @@ struct Connection {
     /// Executes or forwards the requests that must not be refused; see [`hand_backs`]. Created for the first of them.
     held_requests: Option<Box<RequestForwarder>>,
     send_backs: SendBackWatch,
-    second_connection: SecondConnection,
     /// True until the first request has arrived.
     is_new: bool,
     /// Set if the client does not speak the remoting protocol.
@@ -267,7 +262,6 @@ impl Connection {
         input: &mut BytesMut,
         sends: &mut SendBatch,
     ) -> Result<(), ConnectionError> {
-        let mut is_proved = false;
         while let Some(frame) = frame::decode(input, self.context.process.limits.frame_bytes)? {
             if self.channel.is_closed() {
                 return Ok(());
@@ -285,18 +279,9 @@ impl Connection {
             if let Some(journal) = &mut self.journal {
                 journal.record(&command, input.len());
             }
-            if command.is_response() && command.opaque < 0 {
-                second_connection::accept_answer(&self.context, &self.channel, command.opaque);
-                self.send_backs.is_probed = true;
-                continue;
-            } else if command.is_response() {
+            if command.is_response() {
                 self.channel.calls.complete(command);
                 continue;
-            }
-            if self.second_connection.needs_proof(&self.context, &self.channel, &command) && !is_proved {
-                self.dispatcher.finish(sends);
-                Box::pin(self.second_connection.prove(&self.context, &self.channel)).await?;
-                is_proved = true;
             }
             self.send_backs.observe(&self.context, &self.channel, &command);
             if hand_backs::is_held(&self.channel, &command) {

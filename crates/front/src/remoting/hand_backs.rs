@@ -16,9 +16,6 @@ use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
 use crate::reply::{Refusal, RefusalReason};
 
-/// The version number that the C++ client reports up to its release 1.2.4.
-const OLD_CPP_VERSION_MAX: i32 = 63;
-
 /// The side that has to keep a failed message while its copy cannot be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Keeper {
@@ -38,7 +35,7 @@ impl Keeper {
         }
         match command.language {
             language::GO => Some(Self::Client),
-            _ => is_old_cpp(command).then_some(Self::Broker),
+            _ => command.is_from_old_cpp().then_some(Self::Broker),
         }
     }
 
@@ -71,20 +68,17 @@ impl Keeper {
     }
 }
 
-/// Watches a connection over which an old C++ consumer sends messages back but neither pulls nor answers probes, as when its
-/// route has a host name with several addresses.
+/// Watches a connection over which an old C++ consumer sends messages back but does not pull, as when its route has a host name.
 /// The client drops send-backs while such a connection opens and when it breaks, so it has to go back at both times.
 #[derive(Default)]
 pub(super) struct SendBackWatch {
     /// The consumer groups that have sent messages back, each with true if it pulls over another connection.
     groups: BTreeMap<String, bool>,
-    pub(super) is_probed: bool,
 }
 
 impl SendBackWatch {
     pub(super) fn observe(&mut self, context: &GroupContext, channel: &Channel, command: &Command) {
         if Keeper::of(command) == Some(Keeper::Broker)
-            && !self.is_probed
             && let Some(group) = command.ext.get("group")
             && !self.groups.contains_key(&*group)
             && context.state.groups.has(&group)
@@ -117,9 +111,4 @@ fn rewind_if_pulling_elsewhere(context: &GroupContext, channel: &Channel, group:
 /// Returns true if this member holds the request, so that only its forwarding queue may refuse it.
 pub(super) fn is_held(channel: &Channel, command: &Command) -> bool {
     Keeper::of(command).is_some() && accepting_broker(channel.id) == 0
-}
-
-/// Returns true if the sender is the C++ client up to 1.2.4, or one that wraps it.
-pub(super) fn is_old_cpp(command: &Command) -> bool {
-    command.language == language::CPP && command.version <= OLD_CPP_VERSION_MAX
 }

@@ -13,7 +13,6 @@
 //! | `request_dispatcher` | execution of one client's requests |
 //! | `request_journal` | record of requests, so that a restarted broker can answer them |
 //! | `requests` | table of all request codes and their handlers |
-//! | `second_connection` | proves that the send-backs of an old C++ consumer have arrived |
 //! | `send_dispatcher` | execution of one client's sends |
 
 mod answers;
@@ -27,5 +26,4 @@ mod repeated_key;
 pub(crate) mod request_dispatcher;
 pub(crate) mod request_journal;
 pub(crate) mod requests;
-mod second_connection;
 pub(crate) mod send_dispatcher;

@@ -245,7 +245,7 @@ fn process(limits: Limits) -> Arc<ProcessContext> {
 /// Returns the settings of a broker without name servers.
 fn broker_config(group: &Group) -> BrokerConfig {
     let GroupConfig { node_id, client, .. } = group.config();
-    let address = client.replace("localhost", "127.0.0.1").parse().unwrap();
+    let address = client.parse().unwrap();
     BrokerConfig {
         cluster: "C1".into(),
         broker_name: "broker-a".into(),

@@ -23,7 +23,7 @@ pub struct ListEvents {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 pub struct ClusterEvent {
     pub time_ms: i64,
-    /// One of election, broker-restarted, layout-change, offset-reset, early-deletion and unconsumed-expired. Later releases may
+    /// One of election, no-leader, broker-restarted, layout-change, offset-reset, early-deletion and unconsumed-expired. Later releases may
     /// add names.
     pub name: String,
     pub severity: Severity,
@@ -36,7 +36,7 @@ pub struct ClusterEvent {
     pub group: Option<String>,
     /// The cause of an election: start, transfer or leader-silent; null if it is unknown.
     pub cause: Option<String>,
-    /// The time from the last word of the former leader until the new one served; null if it is unknown.
+    /// The time for which no leader has served; null if it is unknown.
     pub duration_ms: Option<u64>,
 }
 

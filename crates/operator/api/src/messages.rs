@@ -303,6 +303,15 @@ impl Body {
         Self { body, is_base64: text.is_none(), is_truncated, body_bytes: whole.len() as u64 }
     }
 
+    /// Returns the text, with the characters in place of their escapes if it looks like JSON.
+    pub fn readable(&self) -> String {
+        if self.body.starts_with(['{', '[']) {
+            crate::text::unescaped_json(&self.body)
+        } else {
+            self.body.clone()
+        }
+    }
+
     pub fn bytes(&self) -> Vec<u8> {
         if self.is_base64 {
             STANDARD.decode(&self.body).unwrap_or_default()

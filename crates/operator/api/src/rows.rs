@@ -50,7 +50,7 @@ fn retention_cell(ms: i64) -> Cell {
 }
 
 fn body_cell(body: &Body) -> Cell {
-    Cell::Text(if body.is_base64 { tr!("cell-binary") } else { shortened(&body.body, BODY_CHARS_MAX) })
+    Cell::Text(if body.is_base64 { tr!("cell-binary") } else { shortened(&body.readable(), BODY_CHARS_MAX) })
 }
 
 /// Returns a cell of a pending message's content, which the caller may not be allowed to see.

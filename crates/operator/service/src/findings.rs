@@ -541,6 +541,11 @@ fn blocked_queue(group: &Group) -> Option<String> {
     Some(tr!("finding-subscription-conflict-queue-remedy", queue = queue.name(), topic = queue.topic, offset))
 }
 
+/// Consumers cannot register while a broker group has no leader, so their absence is then no finding of its own.
+pub(crate) fn holds_without_leader(finding: &Finding) -> bool {
+    finding.name != text::name_of(&FindingName::NoConsumers)
+}
+
 fn with_present_lag(mut group: Group, now_ms: i64) -> Group {
     group.history.retain(|sample| sample.time_ms < now_ms);
     group.history.push(LagSample { time_ms: now_ms, lag: group.summary.lag });
@@ -560,7 +565,7 @@ fn causes_of_lag(group: &Group) -> Vec<Finding> {
         ));
     }
     if !group.drains.is_empty() && group.drains.len() >= group.clients.len() {
-        let remedy = tr!("finding-consumers-drained-remedy");
+        let remedy = tr!("finding-consumers-drained-remedy", name = shell_word(&group.summary.name));
         found.push(Finding::new(
             FindingName::ConsumersDrained,
             Warning,
@@ -623,6 +628,7 @@ pub(crate) fn diagnosed(group: Group, now_ms: i64) -> Group {
     let group = with_present_lag(group, now_ms);
     let mut found = causes_of_lag(&group);
     found.extend(evident_findings(&group.summary, now_ms));
+    found.retain(|finding| group.leaderless_brokers.is_empty() || holds_without_leader(finding));
     for topic in group.held_topics.iter().filter(|_| group.summary.lag > 0) {
         let text = tr!("finding-queues-changed", group = group.summary.name, topic);
         let remedy = tr!("finding-queues-changed-remedy");

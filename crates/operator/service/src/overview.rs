@@ -154,7 +154,13 @@ impl Reports {
             findings.extend(findings::of_unreported_members(broker, &all.late));
         }
         findings.extend(Box::pin(layout_findings(node, &brokers)).await);
-        findings.extend(of_groups.into_iter().chain(of_transactions));
+        let has_leaders = brokers.iter().all(|broker| broker.leader.is_some());
+        findings.extend(
+            of_groups
+                .into_iter()
+                .filter(|one| has_leaders || findings::holds_without_leader(one))
+                .chain(of_transactions),
+        );
         for (address, routed) in name_servers.iter().zip(routes) {
             findings.extend(routed.iter().flat_map(|routed| missing_routes(address, routed, &brokers)));
         }

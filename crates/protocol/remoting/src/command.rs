@@ -86,6 +86,11 @@ pub enum CommandError {
 }
 
 impl Command {
+    /// Returns true if the sender is the C++ client up to 1.2.4, which reports the version 63, or one that wraps it.
+    pub fn is_from_old_cpp(&self) -> bool {
+        self.language == language::CPP && self.version <= 63
+    }
+
     /// Creates a request. The connection assigns its `opaque` when it sends the request.
     pub fn request(code: i32, ext: Ext) -> Self {
         Self {

@@ -27,27 +27,38 @@ pub(crate) fn passage_of(
     let search = CopySearch { replica, index, group, message };
     let newest = search.newest()?;
     let copy = newest.as_ref().map(|slice| RecordView::parse(slice)).transpose().ok()?;
-    let record = copy.as_ref().unwrap_or(message);
-    let position = record.physical_offset().cast_unsigned();
+    let position = copy.as_ref().unwrap_or(message).physical_offset().cast_unsigned();
     let state = replica.state();
+    let judge =
+        |record: &RecordView<'_>, passed: Option<Passage>, matches: &dyn Fn(&FilterTexts) -> Option<bool>| {
+            let mut places = places_of(replica, group, record).ok()?;
+            places.retain(|(topic, queue_id, _)| state.offsets.get(group, topic, *queue_id).is_some());
+            let passages = places.into_iter().map(|(topic, queue_id, offset)| {
+                Place { queue_id, offset, position }.passage(
+                    &state.offsets.skips.history(group, topic),
+                    passed,
+                    matches,
+                )
+            });
+            passages.min_by_key(|passage| *passage != Passage::Consumed).or(passed)
+        };
     let has_rule =
         || state.lanes.family_of(group).is_some_and(|family| family.lanes().any(|lane| lane == group));
-    if search.has_deleted_copy_after(position) || copy.is_none() && state.groups.is_lane(group) && !has_rule()
-    {
-        return None;
-    } else if record.topic() == SCHEDULE_TOPIC {
+    let of_copy = match &copy {
+        _ if search.has_deleted_copy_after(position) => return None,
+        None if state.groups.is_lane(group) && !has_rule() => return None,
+        None => None,
         // Only a reset cancels a waiting retry of a consumer group that still exists.
-        return Some(Passage::Skipped { cause: SkipCause::Reset, time_ms: None });
-    }
-    // A copy is delivered only to a consumer whose filter matches it.
-    let matches =
-        |filters: &FilterTexts| if copy.is_some() { Some(true) } else { matches_any(filters, record) };
-    let mut places = places_of(replica, group, record).ok()?;
-    places.retain(|(topic, queue_id, _)| state.offsets.get(group, topic, *queue_id).is_some());
-    let passages = places.into_iter().map(|(topic, queue_id, offset)| {
-        Place { queue_id, offset, position }.passage(&state.offsets.skips.history(group, topic), matches)
-    });
-    passages.min_by_key(|passage| *passage != Passage::Consumed)
+        Some(copy) if copy.topic() == SCHEDULE_TOPIC => {
+            Some(Passage::Skipped { cause: SkipCause::Reset, time_ms: None })
+        }
+        // A copy is delivered only to a consumer whose filter matches it.
+        Some(copy) => Some(judge(copy, None, &|_| Some(true))?),
+    };
+    // After a skipped copy, a rewind may have delivered the original again.
+    of_copy
+        .filter(|passage| *passage == Passage::Consumed)
+        .or_else(|| judge(message, of_copy, &|filters| matches_any(filters, message)))
 }
 
 fn matches_any(filters: &FilterTexts, record: &RecordView<'_>) -> Option<bool> {
@@ -59,12 +70,17 @@ fn matches_any(filters: &FilterTexts, record: &RecordView<'_>) -> Option<bool> {
 struct Place {
     queue_id: u32,
     offset: u64,
-    /// The physical offset.
+    /// Only the steps after this physical offset concern the message.
     position: u64,
 }
 
 impl Place {
-    fn passage(&self, history: &ReadingHistory, matches: impl Fn(&FilterTexts) -> Option<bool>) -> Passage {
+    fn passage(
+        &self,
+        history: &ReadingHistory,
+        mut passed: Option<Passage>,
+        matches: impl Fn(&FilterTexts) -> Option<bool>,
+    ) -> Passage {
         let read = |filters: &FilterTexts, is_known: bool| match matches(filters).filter(|_| is_known) {
             Some(true) => Passage::Consumed,
             Some(false) => Passage::Filtered,
@@ -72,18 +88,18 @@ impl Place {
         };
         let mut is_known = self.position >= history.complete_from;
         let mut filters = &history.filters;
-        let mut passed = None;
         for RecordedStep { physical_offset, time_ms, step } in &history.steps {
             let is_stored = self.position < *physical_offset;
             match step {
                 ReadingStep::Filters { filters: next, cursors } => {
-                    if is_stored
-                        && cursors.iter().any(|&(id, cursor)| id == self.queue_id && self.offset < cursor)
-                    {
-                        passed = passed.or_else(|| Some(read(filters, is_known)));
-                    } else if is_stored && !filters.is_disjoint(next) && matches(filters) < matches(next) {
-                        // A consumer that is still running may have passed the message, and not committed that yet.
-                        is_known = false;
+                    match cursors.iter().find(|(id, _)| is_stored && *id == self.queue_id) {
+                        Some((_, fetched)) if self.offset < fetched.start => {
+                            passed = passed.or_else(|| Some(read(filters, is_known)))
+                        }
+                        Some((_, fetched)) if self.offset < fetched.end => {
+                            is_known &= matches(filters) == matches(next)
+                        }
+                        _ => {}
                     }
                     filters = next;
                 }
@@ -123,9 +139,9 @@ mod tests {
         let jump = |offsets, jump| ReadingStep::Jumps(vec![Span { queue_id: 0, offsets, jump }]);
         let skip = |offsets| jump(offsets, Jump::Skip(SkipCause::Reset));
         let rewind = || jump(0..9, Jump::Rewind);
-        let tags = |tags: &str, cursor| ReadingStep::Filters {
+        let tags = |tags: &str, cursor: u64| ReadingStep::Filters {
             filters: tags.chars().map(|tag| ("TAG".into(), tag.into())).collect(),
-            cursors: vec![(0, cursor)],
+            cursors: vec![(0, cursor..cursor + 1)],
         };
         let skipped = Skipped { cause: SkipCause::Reset, time_ms: None };
         for (complete_from, steps, expected) in [
@@ -135,10 +151,11 @@ mod tests {
             (0, vec![rewind(), skip(0..9)], Consumed),
             (0, vec![skip(0..9), rewind(), skip(0..9)], skipped),
             (0, vec![tags("b", 6)], Consumed),
-            (0, vec![tags("b", 5), tags("a", 6)], Filtered),
-            (0, vec![tags("b", 0), tags("a", 5)], Consumed),
+            (0, vec![tags("b", 4), tags("a", 6)], Filtered),
+            (0, vec![tags("b", 0), tags("a", 4)], Consumed),
             (0, vec![tags("b", 0), tags("ab", 5)], Unknown),
             (0, vec![tags("b", 0), tags("a", 6), rewind()], Consumed),
+            (0, vec![tags("b", 5)], Unknown),
             (2, vec![], Unknown),
             (2, vec![skip(5..6)], skipped),
         ] {
@@ -150,7 +167,7 @@ mod tests {
             let matches =
                 |filters: &FilterTexts| Some(filters.is_empty() || filters.iter().any(|own| own.1 == "a"));
             assert_eq!(
-                Place { queue_id: 0, offset: 5, position: 1 }.passage(&history, matches),
+                Place { queue_id: 0, offset: 5, position: 1 }.passage(&history, None, matches),
                 expected,
                 "{history:?}"
             );

@@ -20,12 +20,10 @@ use crate::group::waiting_reads::pull_within_share;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
 use crate::network::shares::{Budget, Claim};
-use crate::remoting::hand_backs::is_old_cpp;
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
 use crate::remoting::handlers::rewinds::{DoubtedPosition, former_position};
 use crate::remoting::handlers::store_hosts::{name_store_host, replace_former_hosts};
-use crate::remoting::second_connection::has_second_connection;
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -81,22 +79,12 @@ pub(crate) async fn serve_pull(
         channel.append(|out| write_retry_reply(out, command.opaque, command.serialization, offset, remark));
         return Ok(());
     }
-    let is_old_cpp = is_old_cpp(command);
+    let is_old_cpp = command.is_from_old_cpp();
     let mut repeats_below = 0;
     if is_old_cpp {
         repeats_below = former_position(channel, &header).unwrap_or(0);
         // After it has gone back, the client still commits its former position for a moment.
         header.commit_offset = header.commit_offset.min(header.queue_offset);
-        // Only the consumer's own commit requests come with a proof that its send-backs have arrived.
-        if has_second_connection(context, &header.consumer_group)
-            && let Some(stored) = context.broker.offsets().get(
-                &header.consumer_group,
-                &header.topic,
-                header.queue_id.cast_unsigned(),
-            )
-        {
-            header.commit_offset = header.commit_offset.min(stored.cast_signed());
-        }
     }
     let group = match context.broker.pull_service().group(&header.consumer_group) {
         Some(group) => group,

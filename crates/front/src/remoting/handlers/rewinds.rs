@@ -15,7 +15,6 @@ use raftmq_remoting::header::{PullHeader, pull_flag};
 use crate::group::group_context::GroupContext;
 use crate::network::channel::Channel;
 use crate::network::resumed_queues::{Belief, QueueKey};
-use crate::remoting::hand_backs::is_old_cpp;
 
 /// The position of a consumer that may have dropped failed messages.
 pub(super) struct DoubtedPosition<'a> {
@@ -36,7 +35,7 @@ impl<'a> DoubtedPosition<'a> {
         topic: &str,
         queue_id: i32,
     ) -> Option<Self> {
-        if !is_old_cpp(command) {
+        if !command.is_from_old_cpp() {
             return None;
         }
         let queue = QueueKey::new(group, topic, queue_id);

@@ -64,6 +64,10 @@ fn describe(incident: Incident) -> ClusterEvent {
                 ..event("election", severity, text)
             }
         }
+        Incident::Outage { duration_ms } => ClusterEvent {
+            duration_ms: Some(duration_ms),
+            ..event("no-leader", Warning, tr!("answer-event-outage"))
+        },
         Incident::Restart { node } => ClusterEvent {
             node: Some(node),
             ..event("broker-restarted", Info, tr!("answer-event-restart", node))

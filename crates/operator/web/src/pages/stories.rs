@@ -13,7 +13,7 @@ use crate::visit::Visit;
 /// The view that lists every stored record instead.
 pub(super) const COPIES_VIEW: &str = "copies";
 /// Each row needs a query of its own.
-const STORIES_MAX: usize = 20;
+const STORIES_MAX: usize = 50;
 const NAMED_GROUPS_MAX: usize = 3;
 
 struct Story {
