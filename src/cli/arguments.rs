@@ -16,18 +16,19 @@ use crate::cli::init::InitArgs;
 use crate::cli::log::LogArgs;
 use crate::cli::member::MemberArgs;
 use crate::cli::migrate::MigrateAction;
+use crate::cli::nouns::{Noun, OverviewArgs};
 use crate::cli::operations::examples::with_examples;
-use crate::cli::operations::nouns::{Noun, OverviewArgs};
 use crate::cli::receive::ReceiveArgs;
 use crate::cli::recover::RecoverArgs;
+use crate::cli::released::AdminArgs;
 use crate::cli::send::SendArgs;
 use crate::cli::trial::{ClusterArgs, DevArgs};
 use crate::cli::user::UserArgs;
 use crate::cli::wording;
 use crate::config::{BrokerArgs, SettingFlags, Sources};
-use crate::released::commands::AdminArgs;
 use crate::security::SecurityArgs;
 use crate::security::cert_command::CertArgs;
+use crate::supervisor::supervise::SuperviseArgs;
 
 /// The top-level help lists the commands by these tasks.
 const COMMANDS_BY_TASK: [(&str, &str); 10] = [
@@ -153,17 +154,6 @@ pub(crate) enum RoleArgs {
     /// Acknowledge sends without storing them, to measure the cost of the protocol alone
     #[command(hide = true)]
     NullServer(NullServerArgs),
-}
-
-#[derive(clap::Args, Clone, Debug)]
-pub(crate) struct SuperviseArgs {
-    /// Kill and restart the node if it shows no sign of life for this many milliseconds. This check begins only after the
-    /// node has started to serve clients
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(100..))]
-    pub(crate) watchdog_ms: u64,
-    /// The flags of `raftmq broker`
-    #[arg(last = true, value_name = "BROKER FLAGS")]
-    pub(crate) broker: Vec<OsString>,
 }
 
 #[derive(clap::Args, Clone, Debug)]

@@ -10,10 +10,10 @@ use raftmq_message::matched_texts::{DELAY_TOO_LONG, NOT_LEADER};
 use raftmq_world::World;
 use tokio::time::{Instant, sleep};
 
-use crate::cli::operations::remote::RemoteService;
 use crate::cli::operations::spelling;
 use crate::cli::outage;
 use crate::cli::target::TargetArgs;
+use crate::http_client::remote::RemoteService;
 
 /// A command waits this long for a route, because the leader of a new group first has to register its topics with the name
 /// servers.

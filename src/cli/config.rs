@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::cli::operations::operator::print_json;
+use crate::cli::released::{SetArgs, set_config};
 use crate::cli::user::{GroupSelection, import_users};
 use crate::config::file::read_text;
 use crate::config::import::Import;
@@ -19,10 +20,9 @@ use crate::config::settings::{SETTINGS, Scope, Setting};
 use crate::config::{
     Assignment, BrokerArgs, Config, ConfigError, Origin, SettingFlags, Sources, document, unknown_variables,
 };
-use crate::http::group_client::AdminClient;
+use crate::http_client::group::AdminClient;
 use crate::node::member_config::{MemberConfig, read_secret};
 use crate::output::print_line;
-use crate::released::commands::{SetArgs, set_config};
 use crate::security::{Security, read_initial_users, world_of_node};
 use crate::storage::archive_bucket;
 

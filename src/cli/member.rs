@@ -11,10 +11,10 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
-use crate::cli::operations::remote_error::RemoteError;
 use crate::cli::operations::terminal::note;
 use crate::cli::target::TargetArgs;
-use crate::http::group_client::{AdminClient, ClusterResponse, ELECTION_TIMEOUT, MemberEntry, POLL_INTERVAL};
+use crate::http_client::group::{AdminClient, ClusterResponse, ELECTION_TIMEOUT, MemberEntry, POLL_INTERVAL};
+use crate::http_client::remote_error::RemoteError;
 use crate::output::print_line;
 
 /// A learner with at most this many missing entries counts as caught up, because under load some entries are always in transit.

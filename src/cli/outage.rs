@@ -5,8 +5,8 @@ use std::time::Duration;
 use raftmq_api::{Broker, ListBrokers, MemberState, Page, Service, split_answer};
 use tokio::time::timeout;
 
-use crate::cli::operations::remote::RemoteService;
 use crate::cli::target::Target;
+use crate::http_client::remote::RemoteService;
 
 /// The error of a command waits this long for its explanation.
 const PATIENCE: Duration = Duration::from_secs(2);

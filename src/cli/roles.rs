@@ -29,25 +29,25 @@ use crate::cli::init;
 use crate::cli::log;
 use crate::cli::member;
 use crate::cli::migrate;
-use crate::cli::operations::nouns;
+use crate::cli::nouns;
 use crate::cli::operations::operator::exit_status;
 use crate::cli::receive;
 use crate::cli::recover;
+use crate::cli::released;
 use crate::cli::send;
 use crate::cli::target::TargetArgs;
 use crate::cli::trial;
 use crate::cli::user;
 use crate::config::{BrokerArgs, ConfigError, SettingFlags, Sources};
-use crate::node::occupied::{announce_stop, wait_for_addresses};
-use crate::node::private_data::{restrict_data, restrict_new_files};
-use crate::node::process::{Node, requires_restart};
+use crate::logging::{self, LogFormat};
 use crate::output::print_line;
-use crate::released;
+use crate::process::{Node, requires_restart};
+use crate::security::private_data::{restrict_data, restrict_new_files};
 use crate::security::{self, Security, audit_files, cert_command};
+use crate::supervisor::occupied::{announce_stop, wait_for_addresses};
 use crate::supervisor::signals::{STOP_TIMEOUT, Signals, stop_time};
 use crate::supervisor::supervise::{self, INVALID_SETTINGS_STATUS};
 use crate::supervisor::watchdog::{NETWORK_THREAD, SupervisorNotifier};
-use crate::telemetry::logging::{self, LogFormat};
 
 /// On exit, the process waits at most this long for blocking tasks that are still running.
 const RUNTIME_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -105,7 +105,7 @@ fn run_role(role: &RoleArgs) -> anyhow::Result<()> {
         RoleArgs::Context(args) => context::run(args, &world),
         RoleArgs::Doctor(args) => run_command(doctor::run(args, &world)),
         RoleArgs::Namesrv(args) => run_namesrv(args),
-        RoleArgs::Admin(args) => run_command(released::commands::run_admin(args, &world)),
+        RoleArgs::Admin(args) => run_command(released::run_admin(args, &world)),
         RoleArgs::Member(args) => run_command(member::run(args, &world)),
         RoleArgs::User(args) => run_command(user::run(args, &world)),
         RoleArgs::Noun(noun) => run_command(nouns::run((**noun).clone(), world.clone())),

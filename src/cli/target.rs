@@ -18,10 +18,10 @@ use raftmq_world::{Credentials, Listener, Network, Stream, World};
 use tokio::time::timeout;
 
 use crate::cli::contexts::Contexts;
-use crate::cli::operations::remote::first_answering;
-use crate::cli::trial::directory::{NODES, TrialDirectory};
+use crate::cli::trial_directory::{NODES, TrialDirectory};
 use crate::config::{Config, SettingFlags, Sources};
-use crate::http::group_client::{AdminClient, ClusterResponse, is_loopback};
+use crate::http_client::group::{AdminClient, ClusterResponse, is_loopback};
+use crate::http_client::remote::first_answering;
 use crate::security::{CLIENT_VARIABLE_PREFIX, ClientLogin, Security};
 
 /// A broker that hangs delays a client command by this time.

@@ -12,9 +12,9 @@ use raftmq_world::{Credentials, World};
 use serde_json::json;
 
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
-use crate::cli::operations::remote_error::RemoteError;
 use crate::cli::operations::terminal::{is_watched, note};
 use crate::cli::target::TargetArgs;
+use crate::http_client::remote_error::RemoteError;
 use crate::output::print_line;
 use crate::security::secret_file::new_password;
 

@@ -11,10 +11,10 @@ use raftmq_broker::state::DedupWindow;
 use raftmq_raft::{FlushMode, Member};
 use raftmq_tls::NodeAddresses;
 
-use crate::node::dev_addresses::DevAddresses;
+use crate::config::dev_addresses::DevAddresses;
+use crate::logging::LogFormat;
 use crate::security::SecurityArgs;
 use crate::storage::place::Place;
-use crate::telemetry::logging::LogFormat;
 
 /// The settings of a broker, which is a member of one or more groups.
 #[derive(Clone, Debug)]

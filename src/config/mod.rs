@@ -5,6 +5,7 @@
 //! | `settings` | the definitions of a node's settings, joined with those of a group |
 //! | `values` | parsers for the values |
 //! | `broker_args` | all values in their types, as the node uses them |
+//! | `dev_addresses` | the addresses of `raftmq dev` in a container |
 //! | `assignment` | one value with its origin, and the errors that name both |
 //! | `flags` | the flags of all settings |
 //! | `file` | reads `raftmq.toml` |
@@ -16,6 +17,7 @@
 mod assignment;
 mod broker_args;
 pub(crate) mod catalog;
+pub(crate) mod dev_addresses;
 pub(crate) mod document;
 pub(crate) mod file;
 mod flags;

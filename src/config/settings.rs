@@ -13,9 +13,9 @@ use raftmq_raft::FlushMode;
 
 use super::broker_args::BrokerArgs;
 use super::values::{self, choice, listen_address, number, size, switch};
+use crate::logging::{self, LogFormat};
 use crate::security::{parse_client_auth, parse_tls_mode};
 use crate::storage::place::Place;
-use crate::telemetry::logging::{self, LogFormat};
 
 const COUNT_MAX: u64 = u32::MAX as u64;
 /// The unit of settings that are on or off.

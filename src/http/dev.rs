@@ -7,8 +7,8 @@ use axum::extract::State;
 use axum::routing::put;
 
 use super::response::{Answer, bad_request, ok_response};
+use crate::config::dev_addresses::DevAddresses;
 use crate::config::values::client_address;
-use crate::node::dev_addresses::DevAddresses;
 
 pub(super) fn routes(addresses: Arc<DevAddresses>) -> Router {
     Router::new().route("/dev/advertise", put(advertise)).with_state(addresses)

@@ -14,18 +14,14 @@
 //! | `listener` | limits the number and the lifetime of connections |
 //! | `shares` | shares connections and turns for requests among callers |
 //! | `paths` | gives each group its paths; tells probes from other requests |
-//! | `client` | the HTTP client of commands |
-//! | `group_client` | finds a group's leader for commands |
 //! | `dev` | the path that only `raftmq dev` has |
 //!
 //! `docs/reference/http-api.md` lists the paths. Those that `/api/v1` has replaced
 //! are in the module `released`.
 //! No `GET` request waits for the group: answers contain the state that this member knows, even during an election.
 
-pub(crate) mod client;
 pub(crate) mod commit_log;
 mod dev;
-pub(crate) mod group_client;
 mod group_routes;
 mod index;
 mod listener;

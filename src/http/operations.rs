@@ -12,9 +12,9 @@ use raftmq_world::World;
 use tokio::sync::Mutex;
 
 use super::response::error_response;
+use crate::logging;
+use crate::metrics;
 use crate::node::member_set::MemberSet;
-use crate::telemetry::logging;
-use crate::telemetry::metrics;
 
 /// The state of the handler for `/metrics`.
 struct Scraper {

@@ -11,13 +11,13 @@ use raftmq_cluster::reachable_address;
 use raftmq_world::{Listener, World};
 use tokio::task::JoinHandle;
 
-use super::group_client::BrokerList;
 use super::index::{unknown_method, unknown_path};
 use super::listener::{GrpcHandler, LimitedListener, Peer};
 use super::login::Gate;
 use super::state::{self, NodeState, SharedState};
 use super::web_host::WebHost;
 use super::{commit_log, dev, group_routes, listener, operations, view, web_host};
+use crate::http_client::group::BrokerList;
 use crate::node::member::{Member, NodeResources};
 use crate::node::member_set::MemberSet;
 

@@ -13,11 +13,11 @@ use raftmq_raft::{GroupStatus, Role};
 use serde::Serialize;
 use serde_json::json;
 
-use super::group_client::BrokerList;
 use super::index::list_paths;
 use super::response::{error_response, ok_response};
 use super::view;
 use super::view::{BrokerView, ClusterView, Page};
+use crate::http_client::group::BrokerList;
 
 /// The data that the handlers of one group share.
 pub(super) struct SharedState {

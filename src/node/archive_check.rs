@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONFIRMATION_PAUSE: Duration = Duration::from_secs(1);
 
 /// Logs what is wrong with the archive. Returns the reason if it refuses a node whose groups use none yet.
-pub(super) async fn refusal(members: &[Arc<Member>], world: &World) -> Option<String> {
+pub(crate) async fn refusal(members: &[Arc<Member>], world: &World) -> Option<String> {
     let bucket = &members.first()?.config().archive.as_ref()?.bucket;
     if let Err(error) = probe(members, bucket, world).await {
         tracing::warn!(event = "archive-failing", "{error}");

@@ -12,7 +12,7 @@ use raftmq_world::{Disk, World};
 use serde::{Deserialize, Serialize};
 
 use crate::config::BrokerArgs;
-use crate::http::group_client::{AdminClient, BrokerList};
+use crate::http_client::group::{AdminClient, BrokerList};
 
 /// The names of the two copies of the settings in the data directory. Earlier releases write only the first.
 const SETTINGS_FILES: [&str; 2] = ["joined", "joined.copy"];

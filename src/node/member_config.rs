@@ -16,7 +16,7 @@ use raftmq_world::{Disk, World};
 use tokio::time::timeout;
 
 use crate::config::{BrokerArgs, CACHE_SHARE_BYTES_MIN, ServedGroup};
-use crate::http::group_client::is_loopback;
+use crate::http_client::group::is_loopback;
 
 /// The subdirectory for the data of all groups except the first one.
 pub(crate) const GROUPS_DIR: &str = "groups";

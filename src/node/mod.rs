@@ -1,8 +1,7 @@
-//! A broker process.
+//! The members of a broker process and their files. The module `process` starts them.
 //!
 //! | module | content |
 //! |---|---|
-//! | `process` | members of one or more groups, the HTTP port and a name server |
 //! | `member_config`, `member` | the settings of one group's member; its start and its restarts |
 //! | `member_set` | the members that the node has now |
 //! | `placement`, `placement_file` | starts and stops members as the cluster's layout says; the node's copy of that layout |
@@ -12,13 +11,9 @@
 //! | `logins`, `witness`, `level9` | the users that may log in while a member's own table may be outdated |
 //! | `checked_file` | the format of the node's small files |
 //! | `join` | fetches the settings of a group or a cluster that this node joins |
-//! | `occupied` | waits until an earlier process has released addresses and directories |
-//! | `private_data` | closes data on disk to the other users of the host |
-//! | `dev_addresses` | the addresses of `raftmq dev` in a container |
 
-mod archive_check;
+pub(crate) mod archive_check;
 mod checked_file;
-pub(crate) mod dev_addresses;
 pub(crate) mod join;
 pub(crate) mod kv;
 mod level9;
@@ -26,10 +21,7 @@ mod logins;
 pub(crate) mod member;
 pub(crate) mod member_config;
 pub(crate) mod member_set;
-mod neighbours;
-pub(crate) mod occupied;
-mod placement;
-mod placement_file;
-pub(crate) mod private_data;
-pub(crate) mod process;
+pub(crate) mod neighbours;
+pub(crate) mod placement;
+pub(crate) mod placement_file;
 mod witness;

@@ -13,7 +13,7 @@ use crate::node::member_set::MemberSet;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Compares the logs of the node's members, until the future is dropped.
-pub(super) async fn compare_logs(members: Arc<MemberSet>, clock: Arc<dyn Clock>) {
+pub(crate) async fn compare_logs(members: Arc<MemberSet>, clock: Arc<dyn Clock>) {
     let mut neighbours = Neighbours::default();
     loop {
         compare_once(&members, &mut neighbours);

@@ -24,7 +24,7 @@ use crate::node::placement_file::{HeldGroup, PlacementFile, delete_member_data, 
 /// A member learns of its removal a moment after the layout has it, so the two are compared at this interval too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) struct Placement {
+pub(crate) struct Placement {
     resources: Arc<NodeResources>,
     shared: SharedConfig,
     record: NodeRecord,
@@ -40,7 +40,7 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    pub(super) fn new(
+    pub(crate) fn new(
         resources: Arc<NodeResources>,
         shared: SharedConfig,
         record: NodeRecord,
@@ -68,7 +68,7 @@ impl Placement {
     }
 
     /// Returns the members with which the node starts. They do not run yet.
-    pub(super) async fn first_members(&mut self) -> anyhow::Result<MemberSet> {
+    pub(crate) async fn first_members(&mut self) -> anyhow::Result<MemberSet> {
         self.announce_layout();
         if let Err(error) = self.delete(self.unneeded_data()).await {
             tracing::warn!(event = "disk-failure", "{error:#}");
@@ -100,7 +100,7 @@ impl Placement {
     }
 
     /// Follows the layout until the future is dropped.
-    pub(super) async fn run(mut self, members: Arc<MemberSet>) {
+    pub(crate) async fn run(mut self, members: Arc<MemberSet>) {
         let mut layouts = self.resources.layout.clone();
         let mut last_failure = None;
         while layouts.wait_for(Option::is_some).await.is_ok() {

@@ -38,7 +38,7 @@ const MEMBER_FILES: [&str; 13] = [
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
-pub(super) struct PlacementFile {
+pub(crate) struct PlacementFile {
     pub(super) layout: Option<Layout>,
     /// The broker groups of the layout for which this node has had a member, and still has the data.
     pub(super) held: BTreeMap<String, HeldGroup>,
@@ -55,7 +55,7 @@ pub(super) struct HeldGroup {
 impl PlacementFile {
     /// A missing or corrupt file says nothing. The node then gets the layout from the cluster, and deletes no data that
     /// it has from before.
-    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Self {
+    pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Self {
         checked_file::read(disk, &dir.join(FILE_NAME)).unwrap_or_default()
     }
 
@@ -63,7 +63,7 @@ impl PlacementFile {
         checked_file::write(disk, &dir.join(FILE_NAME), self)
     }
 
-    pub(super) fn shared_layout(&self) -> Option<Arc<Layout>> {
+    pub(crate) fn shared_layout(&self) -> Option<Arc<Layout>> {
         self.layout.clone().map(Arc::new)
     }
 }

@@ -1,14 +1,13 @@
-//! The paths and commands that `/api/v1` and its commands have replaced. Programs that were written against
+//! The paths that `/api/v1` has replaced. Programs that were written against
 //! earlier releases use them, so their output stays as it is, and they get nothing new.
+//! The commands of those releases are in `cli::released`.
 //!
 //! | module | content |
 //! |---|---|
 //! | `queries` | the paths that show one member's tables |
 //! | `changes` | the paths that run an operation on one member, if it leads |
-//! | `commands` | `raftmq admin` and `raftmq config set`, which the help does not list |
 
 mod changes;
-pub(crate) mod commands;
 mod queries;
 
 use std::sync::Arc;

@@ -5,12 +5,14 @@
 //! | `args` | the settings |
 //! | `audit_files` | writes the audit log |
 //! | `cert_command` | `raftmq cert` |
+//! | `private_data` | closes data on disk to the other users of the host |
 //! | `secret_file` | creates the members' secret |
 //! | `setup` | creates the files for `--secure` |
 
 mod args;
 pub(crate) mod audit_files;
 pub(crate) mod cert_command;
+pub(crate) mod private_data;
 pub(crate) mod secret_file;
 pub(crate) mod setup;
 

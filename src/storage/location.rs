@@ -22,7 +22,7 @@ use super::errors;
 use super::files::Files;
 use super::open_directory::OpenDirectory;
 use super::place::Place;
-use crate::node::private_data::restrict;
+use crate::security::private_data::restrict;
 
 /// The library repeats a failed request this often. Its pauses are random, and often add up to only a few seconds.
 const RETRIES_MAX: usize = 10;

@@ -10,6 +10,7 @@
 //! gone.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::future::pending;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -33,10 +34,9 @@ use tokio::net::UnixDatagram;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cli::arguments::SuperviseArgs;
 use crate::config::BrokerArgs;
-use crate::node::occupied::{client_addresses, vip_addresses, wait_for_addresses};
 use crate::supervisor::name_server_port::NameServerPort;
+use crate::supervisor::occupied::{client_addresses, vip_addresses, wait_for_addresses};
 use crate::supervisor::signals::{Signals, stop_time};
 use crate::supervisor::watchdog::{
     ALIVE, EXTEND_TIMEOUT_US, FD_NAME, FD_STORE, FD_STORE_REMOVE, PARENT_VARIABLE, READY, STOPPING,
@@ -58,6 +58,17 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 const FAILED_STARTS_MAX: u32 = 2;
 /// The time limit for a stopping broker that does not report the time it needs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct SuperviseArgs {
+    /// Kill and restart the node if it shows no sign of life for this many milliseconds. This check begins only after the
+    /// node has started to serve clients
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(100..))]
+    pub(crate) watchdog_ms: u64,
+    /// The flags of `raftmq broker`
+    #[arg(last = true, value_name = "BROKER FLAGS")]
+    pub(crate) broker: Vec<OsString>,
+}
 
 /// Keeps a broker running until a signal stops the broker and the supervisor. `broker` holds the settings that its flags give.
 ///

@@ -19,7 +19,7 @@ use crate::cli::log_reader::{Extent, Found, Frame, Frames};
 use crate::cli::target::TargetArgs;
 use crate::config::values::size;
 use crate::http::commit_log::CommitLogView;
-use crate::http::group_client::AdminClient;
+use crate::http_client::group::AdminClient;
 use crate::output::print_line;
 use crate::storage::location::Location;
 

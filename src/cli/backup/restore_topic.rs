@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep};
 
 use super::source::BackupLog;
 use super::topic_history::{self, TopicMessages};
-use crate::cli::operations::remote::RemoteService;
 use crate::cli::operations::terminal::with_progress;
 use crate::cli::target::TargetArgs;
+use crate::http_client::remote::RemoteService;
 use crate::output::print_line;
 
 /// Messages of about this size are read, and then sent to their queues at the same time.

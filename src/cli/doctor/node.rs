@@ -13,11 +13,11 @@ use tokio::time::timeout;
 use super::finding::Finding;
 use crate::cli::config::group_differences;
 use crate::config::{BrokerArgs, Config};
-use crate::http::group_client::{AdminClient, ClusterResponse};
-use crate::node::occupied::{client_addresses, vip_addresses};
+use crate::http_client::group::{AdminClient, ClusterResponse};
 use crate::security::{ClientLogin, command_world, world_of_node};
 use crate::storage::archive_bucket;
 use crate::storage::probe::Probe;
+use crate::supervisor::occupied::{client_addresses, vip_addresses};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Clocks that differ by more than this many ms get a warning.

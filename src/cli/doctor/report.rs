@@ -12,8 +12,8 @@ use raftmq_world::World;
 use crate::cli::config::show;
 use crate::cli::log_file::read_end;
 use crate::config::Config;
-use crate::http::client::send_request;
-use crate::http::group_client::AdminClient;
+use crate::http_client::group::AdminClient;
+use crate::http_client::request::send_request;
 use crate::security::secret_file::write_private;
 
 /// The report has at most this much of the end of a log file.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{LogSource, ReadError};
 use crate::http::commit_log::{ANSWER_BYTES_MAX, CommitLogView};
-use crate::http::group_client::AdminClient;
+use crate::http_client::group::AdminClient;
 
 /// This many reads run together. One at a time would wait behind each write of busy producers.
 const READS_AT_ONCE: u64 = 8;

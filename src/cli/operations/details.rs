@@ -11,7 +11,7 @@ use crate::output::print_line;
 /// `message show` prints this many bytes of a body.
 const SHOWN_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn print(request: &Request, answer: &Value) -> anyhow::Result<()> {
+pub(crate) fn print(request: &Request, answer: &Value) -> anyhow::Result<()> {
     match request {
         Request::GetOverview(_) => print_overview(&split_answer(answer)?.0)?,
         Request::GetTopic(_) => {

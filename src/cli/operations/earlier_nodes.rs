@@ -5,7 +5,7 @@ use raftmq_api::{MemberRole, ProblemKind, PutUser, Request, percent_encoded};
 use serde_json::{Value, json};
 
 use super::terminal::note;
-use crate::http::group_client::AdminClient;
+use crate::http_client::group::AdminClient;
 
 /// Sends the change to the group's leader, by the path that its release has for it.
 pub(super) async fn change(name: &str, group: &AdminClient<'_>, request: Request) -> anyhow::Result<()> {

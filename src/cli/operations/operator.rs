@@ -13,14 +13,14 @@ use raftmq_world::World;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::remote::RemoteService;
-use super::remote_error::RemoteError;
 use super::terminal::{
     confirm, is_watched, list_status, local_to_utc_ms, note, note_times, print_table, with_progress,
 };
 use super::{details, earlier_nodes, spelling};
 use crate::cli::target::{Target, TargetArgs};
-use crate::http::group_client::{AdminClient, ELECTION_TIMEOUT, POLL_INTERVAL};
+use crate::http_client::group::{AdminClient, ELECTION_TIMEOUT, POLL_INTERVAL};
+use crate::http_client::remote::RemoteService;
+use crate::http_client::remote_error::RemoteError;
 use crate::output::print_line;
 
 /// A list of messages has this many items unless `--limit` says otherwise. Other lists are complete.
@@ -114,7 +114,7 @@ impl Operator {
         Ok(AdminClient { network: &*self.target.world.network, addr, broker })
     }
 
-    pub(super) async fn name_cluster(&self) -> anyhow::Result<()> {
+    pub(crate) async fn name_cluster(&self) -> anyhow::Result<()> {
         let node = self.node(None).await?;
         let cluster = node.fetch_cluster(&node.addr).await?.cluster;
         note(&format!("This changes the cluster {cluster} at {}, from {}.", node.addr, self.target.origin));
@@ -185,7 +185,7 @@ impl Operator {
     }
 
     /// Executes a query that is repeated, without a sign of progress and without its warnings.
-    pub(super) async fn fetch_quietly(&self, request: impl Into<Request>) -> Result<Value, Problem> {
+    pub(crate) async fn fetch_quietly(&self, request: impl Into<Request>) -> Result<Value, Problem> {
         self.service.execute(request.into()).await
     }
 
@@ -323,7 +323,7 @@ impl Operator {
 
     /// Deletes a consumer group's dead letters. Their topic stays if an operator has given it attributes, such as
     /// a retention time.
-    pub(super) async fn delete_dead_letters(&self, topic: String) -> anyhow::Result<()> {
+    pub(crate) async fn delete_dead_letters(&self, topic: String) -> anyhow::Result<()> {
         let stored = split_answer::<Topic>(&self.fetch(GetTopic { topic: topic.clone() }).await?)?.0;
         let keep_settings = stored.configs.iter().any(|config| !config.attributes.is_empty());
         self.run(DeleteTopic { topic, broker: None, keep_settings }).await
@@ -388,7 +388,7 @@ impl Operator {
         }))
     }
 
-    pub(super) fn print_list(&self, table: &Table, answer: &Value) -> anyhow::Result<()> {
+    pub(crate) fn print_list(&self, table: &Table, answer: &Value) -> anyhow::Result<()> {
         if self.args.json {
             return print_json(answer);
         }
@@ -454,7 +454,7 @@ impl Operator {
     }
 
     /// Prints a message's body: byte for byte into a file or a pipe, and with escapes on a terminal.
-    pub(super) async fn print_body(&self, get: GetMessage) -> anyhow::Result<()> {
+    pub(crate) async fn print_body(&self, get: GetMessage) -> anyhow::Result<()> {
         let body = split_answer::<MessageDetails>(&self.fetch(get).await?)?.0.message.body;
         anyhow::ensure!(
             !body.is_truncated,

@@ -85,7 +85,7 @@ fn print_laid_out(mut table: comfy_table::Table) -> io::Result<()> {
     print_line(table.trim_fmt())
 }
 
-pub(super) fn print_table(table: &Table) -> io::Result<()> {
+pub(crate) fn print_table(table: &Table) -> io::Result<()> {
     let mut laid_out = comfy_table::Table::new();
     let bold = if has_colour() { vec![Attribute::Bold] } else { Vec::new() };
     laid_out.set_header(
@@ -102,7 +102,7 @@ pub(super) fn print_table(table: &Table) -> io::Result<()> {
 }
 
 /// Prints a table after an empty line, unless it has no rows.
-pub(super) fn print_section(table: &Table) -> io::Result<()> {
+pub(crate) fn print_section(table: &Table) -> io::Result<()> {
     if table.rows.is_empty() { Ok(()) } else { print_line("").and_then(|()| print_table(table)) }
 }
 
@@ -142,7 +142,7 @@ fn note_time(flag: &str, ms: i64) {
 }
 
 /// Says as which dates the times of an operation are understood.
-pub(super) fn note_times(request: &Request) {
+pub(crate) fn note_times(request: &Request) {
     request.times().iter().for_each(|(flag, ms)| note_time(flag, *ms));
 }
 

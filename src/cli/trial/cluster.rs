@@ -14,13 +14,13 @@ use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions, read_sources};
 use super::processes::{POLL_INTERVAL, detach, parse_signal, send_signal};
 use crate::cli::migrate::{self, MigrateAction, MoveArgs, PlanArgs};
-use crate::cli::operations::nouns::ClusterVerb;
+use crate::cli::nouns::ClusterVerb;
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
 use crate::cli::operations::terminal::note;
 use crate::cli::target::{DEFAULT_TRIAL_FOLDER, Target, TargetArgs, trial_addresses};
+use crate::cli::trial_directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions, read_sources};
 use crate::cli::wording::INSTEAD_OF_TRIAL;
 use crate::output::print_line;
 use crate::storage::archive_bucket;

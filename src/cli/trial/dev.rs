@@ -12,13 +12,13 @@ use raftmq_message::topic::AUTO_CREATE_TOPIC;
 use raftmq_world::World;
 use tokio::time::{sleep, timeout};
 
-use super::directory::{PORT_OFFSET_MAX, Ports};
 use super::seed;
-use crate::cli::operations::remote::RemoteService;
 use crate::cli::target::DEFAULT_NAME_SERVER;
+use crate::cli::trial_directory::{PORT_OFFSET_MAX, Ports};
+use crate::config::dev_addresses::{DevAddresses, container_routes};
 use crate::config::{BrokerArgs, Config, ConfigError, SettingFlags, Sources};
-use crate::http::group_client::AdminClient;
-use crate::node::dev_addresses::{DevAddresses, container_routes};
+use crate::http_client::group::AdminClient;
+use crate::http_client::remote::RemoteService;
 use crate::output::print_line;
 use crate::security::setup::{NODE_FILES, NODE_SETTINGS, SecurityFolder};
 use crate::security::world_of_node;

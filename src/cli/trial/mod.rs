@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `dev` | `raftmq dev`: one node in the foreground |
 //! | `cluster` | `raftmq cluster`: three nodes in the background |
-//! | `directory` | the directory of such a trial group, with its ports and options |
 //! | `processes` | starts, finds and stops the processes of its nodes |
 //! | `status` | asks these nodes for their state |
 //! | `seed` | the topics and groups that `raftmq dev` creates |
@@ -17,7 +16,6 @@
 
 mod cluster;
 mod dev;
-pub(crate) mod directory;
 mod processes;
 mod seed;
 mod status;

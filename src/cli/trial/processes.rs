@@ -16,8 +16,8 @@ use raftmq_world::{Occupant, World, check_program, program};
 use rustix::process::{Pid, Signal, kill_process, setsid};
 use tokio::time::{Instant, sleep};
 
-use super::directory::{NODES, TrialDirectory, remove};
-use crate::node::private_data::restrict;
+use crate::cli::trial_directory::{NODES, TrialDirectory, remove};
+use crate::security::private_data::restrict;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A node is killed if it has not stopped after this time. It serves clients with old routes for 40 s.

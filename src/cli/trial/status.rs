@@ -8,10 +8,10 @@ use raftmq_world::World;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::directory::{NODES, TrialDirectory};
 use super::processes::POLL_INTERVAL;
-use crate::http::client::send_request;
-use crate::http::group_client::{AdminClient, ClusterResponse};
+use crate::cli::trial_directory::{NODES, TrialDirectory};
+use crate::http_client::group::{AdminClient, ClusterResponse};
+use crate::http_client::request::send_request;
 use crate::node::member::STOPPING_REASON;
 use crate::security::world_of_node;
 

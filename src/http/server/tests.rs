@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
 use super::*;
-use crate::http::client;
+use crate::http_client::request;
 use raftmq_raft::GroupStatus;
 use raftmq_world::World;
 use serde_json::json;
@@ -128,7 +128,7 @@ impl TestServer {
     /// Sends a request without a body.
     async fn ask(&self, method: &'static str, path: &str) -> (u16, Value) {
         let network = World::system().network;
-        let (status, body) = client::send_request(&*network, method, &self.addr, path, "").await.unwrap();
+        let (status, body) = request::send_request(&*network, method, &self.addr, path, "").await.unwrap();
         (status, serde_json::from_str(&body).unwrap_or(Value::String(body)))
     }
 }
@@ -291,7 +291,7 @@ async fn only_probes_scrapes_and_the_cluster_state_pass_under_a_foreign_host_nam
     let is_refused = async |host: &str, path: &str| {
         let stream = network.connect(&admin.addr).await.unwrap();
         let request = axum::http::Request::get(path).header("host", host).body("".into()).unwrap();
-        client::ask(stream, request).await.unwrap().0 == 403
+        request::ask(stream, request).await.unwrap().0 == 403
     };
     let (_, list) = admin.get("/").await;
     let listed = list["items"].as_array().unwrap().iter().map(|item| item["path"].as_str().unwrap());

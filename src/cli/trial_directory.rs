@@ -1,5 +1,7 @@
 //! The directory of a trial group. It has the data, log and process id of each node, and small files with the options of `up`.
 
+#![expect(clippy::disallowed_methods, reason = "manages the files of real processes")]
+
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::ErrorKind;

@@ -1,4 +1,5 @@
 //! `raftmq admin`, which prints the answers of one node, and `raftmq config set`.
+//! Programs that were written against earlier releases use them, so their output stays as it is.
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
@@ -11,8 +12,8 @@ use crate::cli::operations::terminal::{confirm, is_watched};
 use crate::cli::target::TargetArgs;
 use crate::config::settings::Setting;
 use crate::config::{Assignment, ConfigError, Origin};
-use crate::http::client::send_request;
-use crate::http::group_client::AdminClient;
+use crate::http_client::group::AdminClient;
+use crate::http_client::request::send_request;
 use crate::output::print_line;
 
 /// The target and the query of the command.

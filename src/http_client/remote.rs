@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{sleep, timeout};
 
 use super::remote_error::RemoteError;
-use crate::http::client::{exchange, problem_of};
+use super::request::{exchange, problem_of};
 
 /// The next address is tried too if the one before has not answered in this time.
 const NEXT_NODE_DELAY: Duration = Duration::from_millis(50);
@@ -76,12 +76,12 @@ impl RemoteService {
         Self { network, addresses, chosen: OnceCell::new() }
     }
 
-    pub(super) async fn address(&self) -> Result<&String, RemoteError> {
+    pub(crate) async fn address(&self) -> Result<&String, RemoteError> {
         self.chosen.get_or_try_init(|| first_answering(&*self.network, &self.addresses)).await
     }
 
     /// Executes an operation with a single request.
-    pub(super) async fn send(&self, request: Request) -> Result<Value, RemoteError> {
+    pub(crate) async fn send(&self, request: Request) -> Result<Value, RemoteError> {
         let path = request.spec().path;
         let is_in_path = |name: &str| path.contains(&format!("{{{name}}}"));
         if let Some((name, _)) =

@@ -8,8 +8,8 @@ use raftmq_api::*;
 use tokio::time::{Instant, sleep};
 
 use super::layout;
-use super::operator::{CommonArgs, Operator};
-use super::terminal::note;
+use crate::cli::operations::operator::{CommonArgs, Operator};
+use crate::cli::operations::terminal::note;
 use crate::output::print_line;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -151,7 +151,7 @@ impl Visit for Line {
 pub(super) mod tests {
     use super::*;
 
-    pub(in crate::telemetry::logging) fn line(message: &str) -> Line {
+    pub(in crate::logging) fn line(message: &str) -> Line {
         Line {
             level: Level::WARN,
             target: "raftmq_store::log",

@@ -27,12 +27,12 @@ use crate::node::member::{Member, MemberEnd, NodeResources, StartFailure, restar
 use crate::node::member_config::{MemberConfig, SharedConfig, node_record, read_secret};
 use crate::node::member_set::MemberSet;
 use crate::node::neighbours;
-use crate::node::occupied;
 use crate::node::placement::Placement;
 use crate::node::placement_file::PlacementFile;
 use crate::released;
 use crate::security::{Security, read_initial_users};
 use crate::storage::archive_bucket;
+use crate::supervisor::occupied;
 
 /// During startup, once one of this node's members has started, the node waits at most this long for the rest of them.
 const OTHER_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);

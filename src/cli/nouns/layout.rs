@@ -9,8 +9,8 @@ use raftmq_api::*;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::operator::{CommonArgs, Operator, print_json};
-use super::terminal::{confirm, note, print_section, print_table};
+use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
+use crate::cli::operations::terminal::{confirm, note, print_section, print_table};
 use crate::output::print_line;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

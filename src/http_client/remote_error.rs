@@ -5,7 +5,7 @@
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_message::matched_texts::{EARLIER_RELEASE, NO_OPERATION, NO_PARAMETER, PARTLY_MADE};
 
-use crate::http::client::{ExchangeError, problem_of};
+use super::request::{ExchangeError, problem_of};
 
 /// A node begins its error like this if it lacks an operation or a parameter.
 const NOT_UNDERSTOOD: [&str; 3] = [NO_OPERATION, NO_PARAMETER, "unknown field"];
@@ -46,7 +46,7 @@ impl RemoteError {
     }
 
     /// Returns true if nothing was changed, and waiting may help, as during an election.
-    pub(super) fn may_pass(&self) -> bool {
+    pub(crate) fn may_pass(&self) -> bool {
         matches!(self, Self::Other(Problem { kind: ProblemKind::Unavailable, .. }))
     }
 }

@@ -10,8 +10,8 @@ use raftmq_front::BrokerMetrics;
 use raftmq_raft::{GroupStatus, RaftCounters};
 use raftmq_world::{HistogramCounts, ProcessUsage, World};
 
+use crate::logging;
 use crate::node::member::Member;
-use crate::telemetry::logging;
 
 /// The figures of a node at the time of a scrape.
 #[derive(Debug)]

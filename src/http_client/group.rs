@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::client::{exchange, problem_of, send_request};
+use super::request::{exchange, problem_of, send_request};
 
 /// The longest time that a group may have no leader before the command fails.
 pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);

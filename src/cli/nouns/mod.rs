@@ -1,4 +1,13 @@
-//! The subcommands for topics, groups, messages and the other objects of a cluster.
+//! The subcommands for topics, groups, messages and the other objects of a cluster. Most take their flags and their help
+//! from the operation's struct.
+//!
+//! | module | content |
+//! |---|---|
+//! | `layout` | shows the plan and the progress of a change of the layout |
+//! | `target_layout` | runs the changes that lead to a number of nodes and a list of broker groups |
+
+mod layout;
+mod target_layout;
 
 use clap::{Args, Subcommand};
 use raftmq_api::table::{Cell, Table};
@@ -9,10 +18,10 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_world::World;
 use serde_json::json;
 
-use super::operator::{CommonArgs, Operator, print_json};
-use super::target_layout::TargetLayout;
-use super::terminal::{local_to_utc_ms, note, note_times};
-use super::{details, layout};
+use self::target_layout::TargetLayout;
+use crate::cli::operations::details;
+use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
+use crate::cli::operations::terminal::{local_to_utc_ms, note, note_times};
 use crate::cli::receive::{self, ReceiveArgs};
 use crate::cli::send::{self, SendArgs};
 use crate::cli::target::TargetArgs;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::http::client::{ask, send_request};
+use crate::http_client::request::{ask, send_request};
 
 struct TestNode {
     node: Node,
