@@ -229,7 +229,7 @@ fn lines_with(name: &str, patterns: &[&str], exempt_folders: &[&str]) -> Vec<Str
     let files: BTreeSet<PathBuf> = trees_of(name)
         .iter()
         .flat_map(|tree| tree.file_dependencies().into_keys())
-        .map(|(file, _)| file)
+        .flat_map(|(user, used)| [user, used])
         .collect();
     assert!(!files.is_empty());
     for file in files.iter().filter(|file| !exempt_folders.iter().any(|folder| file.starts_with(folder))) {
@@ -259,11 +259,36 @@ fn only_the_leader_folder_proposes() {
 }
 
 #[test]
-fn only_the_queue_and_state_folders_take_names_apart() {
-    let prefixes = ["RETRY_PREFIX", "DLQ_PREFIX", "(LIGHT_QUEUE_PREFIX)", "\"%RETRY%", "\"%DLQ%", "(\"%LMQ%"];
-    assert!(!lines_with("broker", &prefixes, &[]).is_empty(), "the prefixes have new names");
-    let violations = lines_with("broker", &prefixes, &["crates/broker/src/queue", "crates/broker/src/state"]);
-    assert!(violations.is_empty(), "ask `QueueKind` instead:\n{}", violations.join("\n"));
+fn only_one_module_tests_the_prefixes_of_queue_names() {
+    // `LIGHT_QUEUE_PREFIX` is also the name under which all light queues are counted, so only tests for it are forbidden.
+    let prefixes = [
+        "RETRY_PREFIX",
+        "DLQ_PREFIX",
+        "_with(LIGHT_QUEUE_PREFIX",
+        "_prefix(LIGHT_QUEUE_PREFIX",
+        "::LIGHT_QUEUE_PREFIX)",
+        "\"%RETRY%",
+        "\"%DLQ%",
+        "(\"%LMQ%",
+    ];
+    assert!(!lines_with("message", &prefixes, &[]).is_empty(), "the prefixes have new names");
+    let is_of_server = |package: &Package| {
+        !package.roots.is_empty()
+            && !package
+                .roots
+                .iter()
+                .any(|root| root.starts_with("client") || root.starts_with("cluster-tests"))
+    };
+    let violations: Vec<_> = all_packages()
+        .into_iter()
+        .filter(is_of_server)
+        .flat_map(|package| lines_with(&package.name, &prefixes, &["crates/protocol/message/src/topic.rs"]))
+        .collect();
+    assert!(
+        violations.is_empty(),
+        "ask `QueueKind` or `raftmq_message::topic` instead:\n{}",
+        violations.join("\n")
+    );
 }
 
 #[test]

@@ -5,8 +5,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use raftmq_message::child::LIGHT_QUEUE_PREFIX;
-use raftmq_message::topic::{GROUP_NAME_LEN_MAX, group_of_retry_topic};
+use raftmq_message::topic::{GROUP_NAME_LEN_MAX, group_of_retry_topic, has_light_prefix};
 use serde::{Deserialize, Serialize};
 
 use crate::address::AddressPattern;
@@ -151,7 +150,7 @@ impl ResourcePattern {
         let (kind, name) =
             group_of_retry_topic(name).map_or((kind, name), |group| (ResourceKind::Group, group));
         // Light queues and their groups are named after the topic filters and client ids of MQTT.
-        let signs = if name.starts_with(LIGHT_QUEUE_PREFIX) { "%|_-.+#@:/$" } else { "%|_-." };
+        let signs = if has_light_prefix(name) { "%|_-.+#@:/$" } else { "%|_-." };
         let is_legal = |c: char| c.is_alphanumeric() || signs.contains(c);
         if name.is_empty() || name.len() > GROUP_NAME_LEN_MAX || !name.chars().all(is_legal) {
             return Err(format!("{} is not a name of letters, digits, %, |, _, - and .", quoted(name)));

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use raftmq_message::RecordView;
 use raftmq_message::migration::OPEN_TRANSACTIONS_KEY;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC};
+use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, is_retry_queue};
 use raftmq_remoting::body::MessageQueue;
 use raftmq_remoting::codes::request;
 
@@ -95,7 +95,7 @@ impl Pending {
             let message = ListedMessage { offset: record.queue_offset(), fingerprint, due_ms: Some(due_ms) };
             self.delayed.entry(queue.clone()).or_default().push(message);
         }
-        if round == 0 && !topic.starts_with(RETRY_PREFIX) {
+        if round == 0 && !is_retry_queue(topic) {
             self.last_sent_ms = self.last_sent_ms.max(Some(record.store_timestamp_ms()));
         }
         Ok(())

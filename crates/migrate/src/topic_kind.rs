@@ -24,9 +24,7 @@ pub(crate) const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
 impl TopicKind {
     /// Returns the kind of a topic, unless a setting gives the topic its name.
     pub(crate) fn of(topic: &str) -> Self {
-        const PREFIXES: [(&str, TopicKind); 8] = [
-            (names::RETRY_PREFIX, TopicKind::Retries),
-            (names::DLQ_PREFIX, TopicKind::DeadLetters),
+        const PREFIXES: [(&str, TopicKind); 6] = [
             (REVIVE_PREFIX, TopicKind::Pending),
             ("rmq_sys_TRACE_DATA_", TopicKind::Traces),
             ("rmq_sys_SYNC_BROKER_MEMBER_", TopicKind::Bookkeeping),
@@ -43,6 +41,8 @@ impl TopicKind {
             | names::SELF_TEST_TOPIC
             | names::OFFSET_MOVED_TOPIC
             | "RMQ_SYS_ROCKSDB_TRANS_OP_HALF_TOPIC" => Self::Bookkeeping,
+            _ if names::is_retry_queue(topic) => Self::Retries,
+            _ if names::is_dead_letter_queue(topic) => Self::DeadLetters,
             _ => {
                 let known = PREFIXES.iter().find(|(prefix, _)| topic.starts_with(prefix));
                 known.map_or(Self::Application, |(_, kind)| *kind)

@@ -1,13 +1,14 @@
 //! [`QueueKind`]: what a queue is for. The rest of the broker matches on it, and takes no name apart.
 
 use raftmq_message::child::is_light_queue;
-use raftmq_message::topic::{DLQ_PREFIX, group_of_retry_topic};
+use raftmq_message::topic::{group_of_dlq_topic, group_of_retry_topic};
 
 use crate::state::{State, is_child};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueKind<'a> {
     /// A queue of a topic that producers or the broker itself send to.
+    #[default]
     Ordinary,
     /// Holds messages that consumers get again. `group` is the consumer group that would pull them. The name may
     /// also belong to consumer groups that pop, and `retry_queues.rs` finds those.
@@ -37,7 +38,7 @@ impl<'a> QueueKind<'a> {
     pub fn of_topic(topic: &'a str) -> Self {
         if let Some(group) = group_of_retry_topic(topic) {
             Self::Retries { group }
-        } else if let Some(group) = topic.strip_prefix(DLQ_PREFIX) {
+        } else if let Some(group) = group_of_dlq_topic(topic) {
             Self::DeadLetters { group }
         } else {
             Self::Ordinary

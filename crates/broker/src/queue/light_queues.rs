@@ -10,6 +10,7 @@ use raftmq_message::child::{
 };
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
+use raftmq_message::topic::has_light_prefix;
 use raftmq_store::{ChildQueue, NO_PARENT, Store};
 
 use crate::error::Error;
@@ -83,7 +84,7 @@ impl Replica {
 
 /// Returns true if a consumer group is named like those of devices, whether or not a table has it.
 pub(crate) fn has_device_name(group: &str) -> bool {
-    group.starts_with(LIGHT_QUEUE_PREFIX)
+    has_light_prefix(group)
 }
 
 /// Returns the light queue with this name, if a message has created it.

@@ -2,6 +2,7 @@
 
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
+pub use raftmq_message::topic::is_retry_queue;
 use raftmq_message::topic::{
     CONSUMER_GROUP_LEN_MAX, group_of_retry_topic, pop_retry_origins, pop_retry_topic,
 };
@@ -17,10 +18,6 @@ const SPARE_MARK_LEN: usize = 9;
 pub struct Pair<'a> {
     pub group: &'a str,
     pub topic: &'a str,
-}
-
-pub fn is_retry_queue(name: &str) -> bool {
-    group_of_retry_topic(name).is_some()
 }
 
 /// Returns true if a group's retries of either kind can be in the topic `name`.

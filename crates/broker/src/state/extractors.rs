@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use raftmq_message::child::{LIGHT_QUEUE_NAME_LEN_MAX, is_lite_name, light_queues_in};
 use raftmq_message::properties::{names, split_keys};
 use raftmq_message::record::sys_flag;
-use raftmq_message::topic::{DLQ_PREFIX, PARCEL_TOPIC, RETRY_PREFIX, TIMER_TOPIC, is_system_topic};
+use raftmq_message::topic::{PARCEL_TOPIC, TIMER_TOPIC, is_retry_or_dead_letter_queue, is_system_topic};
 use raftmq_message::{RecordView, hash, timer};
 use raftmq_store::{CommittedRecord, DueTimeFunction, Extractor, KeyFunction, NO_PARENT, TagsCodeFunction};
 
@@ -91,7 +91,7 @@ pub(crate) fn child_flags(record: &RecordView<'_>) -> i32 {
 }
 
 pub(crate) fn may_enter_children(topic: &str) -> bool {
-    !topic.starts_with(RETRY_PREFIX) && !topic.starts_with(DLQ_PREFIX) && !is_system_topic(topic)
+    !is_retry_or_dead_letter_queue(topic) && !is_system_topic(topic)
 }
 
 #[cfg(test)]

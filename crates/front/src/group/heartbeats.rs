@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raftmq_broker::Error;
 use raftmq_broker::clients::{Client, Connection, ConsumerData};
 use raftmq_broker::metadata::names::check_producer_group;
-use raftmq_message::topic::{GROUP_NAME_LEN_MAX, RETRY_PREFIX, is_system_group, validate_topic};
+use raftmq_message::topic::{GROUP_NAME_LEN_MAX, is_retry_queue, is_system_group, validate_topic};
 use raftmq_remoting::body::{HeartbeatData, ProducerData};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::command::language;
@@ -133,7 +133,7 @@ pub(crate) async fn create_missing_groups(
 async fn are_topics_known(context: &GroupContext, group: &str) -> bool {
     let clients = context.broker.clients();
     let mut topics = clients.subscribed_topics(group);
-    topics.retain(|topic| !topic.starts_with(RETRY_PREFIX));
+    topics.retain(|topic| !is_retry_queue(topic));
     let Some(first) = topics.first() else { return clients.has_subscriber(group) };
     if topics.iter().any(|topic| context.state.topics.has(topic)) || validate_topic(first).is_err() {
         return true;

@@ -76,7 +76,7 @@ impl Request {
                 "effect-delete-topic",
                 topic = old.topic,
                 on_broker = on(&old.broker),
-                remains = match old.topic.starts_with(raftmq_message::topic::DLQ_PREFIX) {
+                remains = match raftmq_message::topic::is_dead_letter_queue(&old.topic) {
                     true => String::new(),
                     false => tr!("effect-delete-topic-remains"),
                 }

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 
 use raftmq_message::properties::names;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, TRANS_CHECK_MAX_TIME_TOPIC, WAITING_TOPICS};
+use raftmq_message::topic::{
+    TRANS_CHECK_MAX_TIME_TOPIC, WAITING_TOPICS, is_dead_letter_queue, is_retry_or_dead_letter_queue,
+};
 
 use crate::messages::{Consumption, ConsumptionState, Message, MessageDetails, SkipReason};
 
 impl Message {
     /// Returns true for a retry or a dead letter.
     pub fn is_copy(&self) -> bool {
-        [RETRY_PREFIX, DLQ_PREFIX].iter().any(|prefix| self.target_topic().starts_with(prefix))
+        is_retry_or_dead_letter_queue(self.target_topic())
             || self.properties.contains_key(raftmq_message::properties::names::RESENT_FROM)
     }
 
@@ -22,7 +24,7 @@ impl Message {
     /// Returns true if a copy can be sent to the message's topic. A retry or a dead letter is owed to one consumer group only,
     /// and a waiting message is delivered anyway.
     pub fn can_be_resent(&self) -> bool {
-        let is_of_group = [RETRY_PREFIX, DLQ_PREFIX].iter().any(|prefix| self.topic.starts_with(prefix));
+        let is_of_group = is_retry_or_dead_letter_queue(&self.topic);
         self.is_given_up() || !is_of_group && !WAITING_TOPICS.contains(&self.topic.as_str())
     }
 
@@ -59,7 +61,7 @@ impl MessageDetails {
 
     /// Returns a number that is lowest for messages that have failed.
     pub fn urgency(&self) -> u8 {
-        let has_failed = self.message.is_given_up() || self.message.topic.starts_with(DLQ_PREFIX);
+        let has_failed = self.message.is_given_up() || is_dead_letter_queue(&self.message.topic);
         if has_failed { 0 } else { self.worst_consumption().map_or(u8::MAX, Consumption::urgency) }
     }
 }

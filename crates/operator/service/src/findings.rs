@@ -13,7 +13,7 @@ use raftmq_broker::observe::tasks::Stall;
 use raftmq_broker::retain::retention::{PAUSED_HOLD, is_routine_hold};
 use raftmq_cluster::IgnoredSetting;
 use raftmq_cluster::call::MemberReport;
-use raftmq_message::topic::{RETRY_PREFIX, retry_topic};
+use raftmq_message::topic::{is_retry_queue, retry_topic};
 
 use crate::archive;
 use crate::disks;
@@ -510,7 +510,7 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
     let is_dropped = |queue: &&QueueProgress| {
         queue.lag > 0
             && queue.lite_topic.is_none()
-            && !queue.topic.starts_with(RETRY_PREFIX)
+            && !is_retry_queue(&queue.topic)
             && !group.subscriptions.is_empty()
             && !is_ended_lane(&group.summary)
             && group.subscriptions.iter().all(|known| known.topic != queue.topic)
@@ -708,11 +708,8 @@ fn cause_of_lag(group: &Group) -> Finding {
         )
         .with_next_step(NextStep::ListInFlight);
     }
-    let used: Vec<_> = group
-        .queues
-        .iter()
-        .filter(|queue| queue.max_offset > 0 && !queue.topic.starts_with(RETRY_PREFIX))
-        .collect();
+    let used: Vec<_> =
+        group.queues.iter().filter(|queue| queue.max_offset > 0 && !is_retry_queue(&queue.topic)).collect();
     let lagging: Vec<_> = used.iter().filter(|queue| queue.lag_ms >= LAG_MS_MIN).collect();
     let is_minute_old = |sample: &&LagSample| {
         group.history.last().is_some_and(|latest| sample.time_ms + 60_000 <= latest.time_ms)

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use raftmq_api::table::{Cell, Table};
 use raftmq_api::*;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, TRANS_HALF_TOPIC};
+use raftmq_message::topic::{TRANS_HALF_TOPIC, group_of_dlq_topic, is_retry_queue};
 
 use crate::body::{BodyView, body};
 use crate::visit::{Visit, url_of};
@@ -61,14 +61,14 @@ impl Visit {
             broker: Some(broker.to_owned()),
             after: None,
         };
-        html! { @if !topic.starts_with(RETRY_PREFIX) { (self.button(tr!("ui-cancel"), id, cancel)) } }
+        html! { @if !is_retry_queue(topic) { (self.button(tr!("ui-cancel"), id, cancel)) } }
     }
 
     /// Renders what can be done with a message. A waiting one can be ended. A dead letter can be sent again to its consumer
     /// group, and any other message to its topic.
     pub(crate) fn message_buttons(&self, message: &Message) -> Markup {
         let position = message.position();
-        match message.topic.strip_prefix(DLQ_PREFIX) {
+        match group_of_dlq_topic(&message.topic) {
             _ if message.is_waiting && message.topic == TRANS_HALF_TOPIC => {
                 self.transaction_buttons(&message.broker, message.offset)
             }

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-pub const LIGHT_QUEUE_PREFIX: &str = "%LMQ%";
+pub use crate::topic::LIGHT_QUEUE_PREFIX;
+use crate::topic::after_light_prefix;
+
 pub const LIGHT_QUEUE_NAME_LEN_MAX: usize = 255;
 pub const LITE_NAME_LEN_MAX: usize = 64;
 pub const LITE_NAME_RULE: &str =
@@ -21,12 +23,12 @@ pub fn lite_queue_name(parent: &str, name: &str) -> String {
 
 /// The queue of a lite topic is none, because the rights on its parent protect it.
 pub fn is_light_queue(name: &str) -> bool {
-    name.strip_prefix(LIGHT_QUEUE_PREFIX).is_some_and(|rest| !rest.is_empty() && !rest.starts_with('$'))
+    after_light_prefix(name).is_some_and(|rest| !rest.is_empty() && !rest.starts_with('$'))
 }
 
 /// Returns what follows `%LMQ%$`, which is reserved for lite topics.
 pub fn reserved_part(name: &str) -> Option<&str> {
-    name.strip_prefix(LIGHT_QUEUE_PREFIX)?.strip_prefix('$')
+    after_light_prefix(name)?.strip_prefix('$')
 }
 
 /// Returns the light queues in the property `INNER_MULTI_DISPATCH`. As in RocketMQ, other names have no

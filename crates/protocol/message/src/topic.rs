@@ -1,9 +1,13 @@
 //! Names of topics and groups: valid names, names of retry and dead-letter topics, and names that the system uses.
+//!
+//! No other module of a server tests a name for `%RETRY%`, `%DLQ%` or `%LMQ%`.
 
 /// Prefix of a group's retry topic, from which its failed messages are delivered again.
 pub const RETRY_PREFIX: &str = "%RETRY%";
 /// Prefix of a group's dead-letter topic, which gets the messages that were retried too often.
 pub const DLQ_PREFIX: &str = "%DLQ%";
+/// Prefix of light queues, of the queues of lite topics, and of the consumer groups of devices.
+pub const LIGHT_QUEUE_PREFIX: &str = "%LMQ%";
 /// Longest name of an ordinary topic in bytes. Stored records encode the name's length as a signed byte.
 pub const TOPIC_NAME_LEN_MAX: usize = 127;
 /// Longest name of a group, a retry topic or a dead-letter topic, in bytes.
@@ -80,7 +84,7 @@ pub enum NameError {
 
 /// Checks the name of a topic. Retry and dead-letter topics are allowed longer names than other topics.
 pub fn validate_topic(name: &str) -> Result<(), NameError> {
-    let derived = name.starts_with(RETRY_PREFIX) || name.starts_with(DLQ_PREFIX);
+    let derived = is_retry_or_dead_letter_queue(name);
     validate("topic", name, if derived { GROUP_NAME_LEN_MAX } else { TOPIC_NAME_LEN_MAX })
 }
 
@@ -135,8 +139,44 @@ pub fn reply_topic(cluster: &str) -> String {
 }
 
 /// Returns the group of a retry topic, or `None` for another topic.
+#[inline]
 pub fn group_of_retry_topic(topic: &str) -> Option<&str> {
     topic.strip_prefix(RETRY_PREFIX)
+}
+
+/// Returns the group of a dead-letter topic, or `None` for another topic.
+#[inline]
+pub fn group_of_dlq_topic(topic: &str) -> Option<&str> {
+    topic.strip_prefix(DLQ_PREFIX)
+}
+
+/// Returns true if a topic holds retries, for consumers that pull or pop.
+#[inline]
+pub fn is_retry_queue(topic: &str) -> bool {
+    topic.starts_with(RETRY_PREFIX)
+}
+
+/// Returns true if a topic holds the messages that a group has given up.
+#[inline]
+pub fn is_dead_letter_queue(topic: &str) -> bool {
+    topic.starts_with(DLQ_PREFIX)
+}
+
+/// Returns true if a topic holds copies of messages for one group.
+#[inline]
+pub fn is_retry_or_dead_letter_queue(topic: &str) -> bool {
+    is_retry_queue(topic) || is_dead_letter_queue(topic)
+}
+
+/// Returns true if the name of a queue or a group begins with [`LIGHT_QUEUE_PREFIX`], whatever follows.
+#[inline]
+pub fn has_light_prefix(name: &str) -> bool {
+    name.starts_with(LIGHT_QUEUE_PREFIX)
+}
+
+#[inline]
+pub(crate) fn after_light_prefix(name: &str) -> Option<&str> {
+    name.strip_prefix(LIGHT_QUEUE_PREFIX)
 }
 
 /// Checks if a topic is a system topic, which users can neither create nor delete.

@@ -6,9 +6,9 @@ use raftmq_message::properties::{self, names};
 
 use crate::queue::kind::QueueKind;
 
-/// Returns true if a client cannot set this property in a message to `topic`.
+/// Returns true if a client cannot set this property in a message to a queue of this kind.
 #[inline]
-pub(super) fn is_broker_property(name: &str, topic: &str) -> bool {
+pub(super) fn is_broker_property(name: &str, kind: QueueKind<'_>) -> bool {
     match name {
         // The broker adds these to every message.
         names::MSG_REGION | names::TRACE_ON | names::CLUSTER => true,
@@ -29,13 +29,13 @@ pub(super) fn is_broker_property(name: &str, topic: &str) -> bool {
         // A consumer takes a retry or dead letter for a message of the topic that these name. It sets them
         // itself when it sends a failed message to its group's topics.
         names::RETRY_TOPIC | names::DLQ_ORIGIN_TOPIC | names::DLQ_ORIGIN_MESSAGE_ID => {
-            QueueKind::of_topic(topic) == QueueKind::Ordinary
+            kind == QueueKind::Ordinary
         }
         _ => false,
     }
 }
 
-/// Returns the properties of a client's message to `topic` without those that only the broker sets.
-pub fn remove_broker_properties(list: &str, topic: &str) -> String {
-    properties::from_pairs(properties::iter(list).filter(|(name, _)| !is_broker_property(name, topic)))
+/// Returns the properties of a client's message to a queue of this kind without those that only the broker sets.
+pub fn remove_broker_properties(list: &str, kind: QueueKind<'_>) -> String {
+    properties::from_pairs(properties::iter(list).filter(|(name, _)| !is_broker_property(name, kind)))
 }

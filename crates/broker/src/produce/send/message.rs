@@ -63,14 +63,15 @@ pub(super) fn encode_send(
     check_body(settings, config, body)?;
     let by_priority =
         priority::queue_by_priority(topic, send).map_err(|reason| illegal_message(settings, reason))?;
-    if config.checks_message_types && by_priority.is_none() && !QueueKind::of_topic(name).is_retries() {
-        topic.check_message_type(property_scan::PropertyScan::new(send.properties, name)?.message_type())?;
+    let kind = QueueKind::of_topic(name);
+    if config.checks_message_types && by_priority.is_none() && !kind.is_retries() {
+        topic.check_message_type(property_scan::PropertyScan::new(send.properties, kind)?.message_type())?;
     }
     let own_queue =
         by_priority.or_else(|| children::queue_of_lite_topic(topic, send.queue_id, send.properties));
     let queue_id = choose_queue(settings, topic, own_queue.unwrap_or(send.queue_id))?;
     let queue_id = if by_priority.is_none() && state.barriers.funnels(name) { 0 } else { queue_id };
-    let dead_letter_group = match QueueKind::of_topic(name).retrying_group() {
+    let dead_letter_group = match kind.retrying_group() {
         Some(group) => {
             let reconsume_count =
                 ReconsumeCount { times: send.reconsume_times, max: send.max_reconsume_times };
@@ -79,7 +80,8 @@ pub(super) fn encode_send(
         None => None,
     };
     let children = children::ChildCheck { settings, config, topic };
-    let encoder = MessageEncoder { settings, config, keys, send, children, queue_id, dead_letter_group };
+    let encoder =
+        MessageEncoder { settings, config, keys, send, kind, children, queue_id, dead_letter_group };
     let start = out.end();
     let encoded = encoder.encode(out).and_then(|encoded| {
         let bytes = out.bytes.len() - start.bytes + encoded.growth;

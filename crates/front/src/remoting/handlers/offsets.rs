@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftmq_message::topic::{RETRY_PREFIX, is_system_group};
+use raftmq_message::topic::{is_retry_queue, is_system_group};
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{
@@ -76,7 +76,7 @@ fn start_offset(context: &GroupContext, connection: u64, header: &QueryConsumerO
     let first = queues.lane_start(group, topic, id).or_else(|| {
         initial_offset(queues.new_group_queue(topic, *queue_id), context.process.world.memory_bytes)
     });
-    if first.is_some() || topic.starts_with(RETRY_PREFIX) {
+    if first.is_some() || is_retry_queue(topic) {
         return first;
     }
     let since_deployment = clients.added_topic_age(group, topic).map(|age| {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raftmq_broker::produce::send::{
     REGION_NAME, RecordBuffer, SendError, TopicCache, remove_broker_properties,
 };
+use raftmq_broker::queue::QueueKind;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
 use raftmq_raft::MessagePosition;
@@ -119,7 +120,7 @@ async fn push_to_requester(
         return Err(Refusal::error(remark));
     };
     let now_ms = context.message_time_ms();
-    let list = remove_broker_properties(&header.properties, &header.topic);
+    let list = remove_broker_properties(&header.properties, QueueKind::of_topic(&header.topic));
     let pushed = PushReplyHeader {
         producer_group: header.producer_group.to_string(),
         topic: header.topic.to_string(),

@@ -14,7 +14,7 @@ use raftmq_broker::observe::traffic::TrafficKind;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{SubscriptionGroup, short_id};
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
-use raftmq_message::topic::{RETRY_PREFIX, dlq_topic};
+use raftmq_message::topic::{dlq_topic, is_retry_queue};
 
 use super::backlog::Backlog;
 use super::deploying::lane_of;
@@ -252,8 +252,7 @@ impl LocalMember {
                 || is_bound(broker.replica(), name, topic)
                 || leases.binary_search_by_key(topic, |(topic, ..)| topic).is_ok()
         };
-        let own_topics =
-            topics.iter().map(|topic| &topic.name).filter(|topic| !topic.starts_with(RETRY_PREFIX));
+        let own_topics = topics.iter().map(|topic| &topic.name).filter(|topic| !is_retry_queue(topic));
         let (children, mut queues) =
             self.progress_in_children(&group, LISTED_CHILDREN_MAX).map_err(unreadable)?;
         queues.extend(backlogs.iter().take(LISTED_QUEUES_MAX).map(progress));

@@ -16,7 +16,8 @@ use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
 use raftmq_cluster::call::{Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{
-    DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC,
+    SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC, group_of_dlq_topic, group_of_retry_topic,
+    is_dead_letter_queue, is_retry_or_dead_letter_queue,
 };
 use raftmq_message::{RecordView, timer};
 use raftmq_store::{NO_PARENT, StoreError};
@@ -164,7 +165,7 @@ impl LocalMember {
         let is_delayed = |name: &str| [SCHEDULE_TOPIC, TIMER_TOPIC].contains(&name);
         let delayed = topics.iter().filter(|topic| is_delayed(&topic.name));
         // Delayed messages go first, because they may be due.
-        for topic in delayed.chain(topics.iter().filter(|topic| topic.name.starts_with(DLQ_PREFIX))) {
+        for topic in delayed.chain(topics.iter().filter(|topic| is_dead_letter_queue(&topic.name))) {
             let name = self.state().handover_name(&topic.name);
             for queue_id in 0..topic.queues() {
                 let end = self.broker().queues().offset_bounds(&topic.name, queue_id).1;
@@ -172,7 +173,7 @@ impl LocalMember {
                 if offsets.is_empty() {
                     continue;
                 }
-                let (items, next_offset) = match topic.name.strip_prefix(DLQ_PREFIX) {
+                let (items, next_offset) = match group_of_dlq_topic(&topic.name) {
                     Some(group) => self.dead_letters_for_cargo(group, &topic.name, queue_id, offsets)?,
                     None => self.delayed_for_cargo(&topic.name, queue_id, offsets)?,
                 };
@@ -245,7 +246,7 @@ impl LocalMember {
     fn definitions_for(&self, items: &[CargoItem]) -> Vec<Definition> {
         let mut definitions = Vec::new();
         for topic in items.iter().map(|item| &item.topic).collect::<BTreeSet<_>>() {
-            if let Some(group) = topic.strip_prefix(DLQ_PREFIX).or_else(|| topic.strip_prefix(RETRY_PREFIX)) {
+            if let Some(group) = group_of_dlq_topic(topic).or_else(|| group_of_retry_topic(topic)) {
                 definitions
                     .extend(self.state().groups.get(group).map(Arc::unwrap_or_clone).map(Definition::Group));
                 definitions
@@ -292,7 +293,7 @@ fn parse(bytes: &[u8]) -> Result<RecordView<'_>, Problem> {
 }
 
 fn item_of(record: &RecordView<'_>, topic: &str, due_ms: Option<i64>) -> CargoItem {
-    let is_copy = topic.starts_with(DLQ_PREFIX) || topic.starts_with(RETRY_PREFIX);
+    let is_copy = is_retry_or_dead_letter_queue(topic);
     CargoItem {
         topic: topic.to_owned(),
         origin: record.property(names::RETRY_TOPIC).filter(|_| is_copy).unwrap_or(topic).to_owned(),

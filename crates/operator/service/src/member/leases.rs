@@ -12,7 +12,7 @@ use raftmq_broker::queue::reader::{QueueReader, record_at};
 use raftmq_broker::state::{LeaseTerms, PopQueue, Receipt, short_id};
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::RETRY_PREFIX;
+use raftmq_message::topic::is_retry_queue;
 use raftmq_store::ChildUnit;
 
 use super::local::{LocalMember, problem_by_reason, problem_of};
@@ -181,8 +181,7 @@ impl LocalMember {
             offset: record.queue_offset().unsigned_abs(),
             id: text::shortened(record.property(names::UNIQ_KEY).unwrap_or_default(), 256),
             stored_ms: record.store_timestamp_ms(),
-            attempts: attempts_of(&record, record.topic().starts_with(RETRY_PREFIX), terms.deliveries)
-                .unsigned_abs(),
+            attempts: attempts_of(&record, is_retry_queue(record.topic()), terms.deliveries).unsigned_abs(),
             ..of_lease
         })
     }

@@ -4,7 +4,8 @@ use raftmq_api::*;
 use raftmq_broker::consume::owed::{self, ChildBacklog, LiteLag};
 use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::state::{LiteGroup, SubscriptionGroup, short_id};
-use raftmq_message::child::{LIGHT_QUEUE_PREFIX, is_light_queue};
+use raftmq_message::child::is_light_queue;
+use raftmq_message::topic::has_light_prefix;
 use raftmq_store::{ChildQueue, FIRST_CHILD_ID, NO_PARENT, StoreError};
 
 use super::local::{LocalMember, problem_of};
@@ -21,8 +22,7 @@ impl LocalMember {
         let size = page_size(list.limit)?;
         let topic = list.topic.as_deref().map(|name| self.existing_topic(name)).transpose()?;
         // The group of a device has no entry.
-        let group =
-            list.group.as_deref().filter(|name| topic.is_some() || !name.starts_with(LIGHT_QUEUE_PREFIX));
+        let group = list.group.as_deref().filter(|name| topic.is_some() || !has_light_prefix(name));
         let group = group.map(|name| self.existing_group(name)).transpose()?;
         let lite = group.as_ref().zip(topic.as_ref()).map(|(group, topic)| group.lite_for(topic));
         let lite = lite.transpose().map_err(|error| problem_of(error.into()))?;

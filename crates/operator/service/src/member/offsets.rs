@@ -115,6 +115,7 @@ impl LocalMember {
         let target = target_of(reset)?;
         let topic = self.existing_topic_or_light_queue(&reset.topic)?;
         let is_light_queue = replica.is_light_queue(&topic.name);
+        let is_retries = is_retry_queue(&topic.name);
         // A device's consumer group begins to exist with its first offset.
         if !is_light_queue || !replica.is_device_group(&reset.group) {
             self.existing_group(&reset.group)?;
@@ -148,7 +149,7 @@ impl LocalMember {
                 .max_offset
                 .saturating_sub(after)
                 .saturating_sub(backlog.lag() - backlog.deferred() - skipped);
-            effect.repeated += match is_lane && !is_retry_queue(&topic.name) {
+            effect.repeated += match is_lane && !is_retries {
                 // A lane reads only its own share again.
                 true => {
                     let own =
@@ -159,7 +160,7 @@ impl LocalMember {
             };
             let in_flight = backlog.lag_below(after.min(backlog.next));
             let kept = in_flight.min(retried.len() as u64);
-            retries += (if is_retry_queue(&topic.name) { skipped } else { in_flight }).saturating_sub(kept);
+            retries += (if is_retries { skipped } else { in_flight }).saturating_sub(kept);
             let passed = match is_lane {
                 // The lag of a lane includes the messages of its base group.
                 true => {

@@ -13,7 +13,8 @@ use raftmq_message::RecordView;
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{
-    DLQ_PREFIX, RETRY_PREFIX, SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC,
+    SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC, group_of_dlq_topic,
+    group_of_retry_topic, is_dead_letter_queue,
 };
 use raftmq_store::LogSlice;
 
@@ -76,9 +77,8 @@ impl LocalMember {
             archive.add_by_key(self.broker().replica(), &query, &mut found);
             found
         };
-        let owner = |topic: &str| {
-            topic.strip_prefix(DLQ_PREFIX).or(topic.strip_prefix(RETRY_PREFIX)).map(str::to_owned)
-        };
+        let owner =
+            |topic: &str| group_of_dlq_topic(topic).or(group_of_retry_topic(topic)).map(str::to_owned);
         let scheduled = find(SCHEDULE_TOPIC, COPY_CANDIDATES_MAX).into_iter();
         let mut groups: BTreeSet<_> = scheduled
             .filter_map(|slice| owner(RecordView::parse(&slice).ok()?.property(names::REAL_TOPIC)?))
@@ -189,7 +189,7 @@ impl LocalMember {
         let (kind, attempt) = match record.topic() {
             SCHEDULE_TOPIC if is_sent_back => (EventKind::Failed, failures),
             SCHEDULE_TOPIC | TIMER_TOPIC => (EventKind::Scheduled, 0),
-            topic if topic.starts_with(DLQ_PREFIX) => (EventKind::DeadLetter, failures),
+            topic if is_dead_letter_queue(topic) => (EventKind::DeadLetter, failures),
             _ if is_resent => (EventKind::Resent, 0),
             topic if is_retry_queue(topic) => (EventKind::RetryDue, failures + 1),
             _ => (EventKind::Stored, 0),

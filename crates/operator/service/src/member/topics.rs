@@ -6,7 +6,7 @@ use raftmq_broker::metadata::{PermissionChange, TopicChange, TopicDeletion, perm
 use raftmq_broker::observe::traffic::TrafficKind;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX};
+use raftmq_message::topic::{is_dead_letter_queue, is_retry_or_dead_letter_queue};
 
 use super::backlog::Backlog;
 use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
@@ -74,7 +74,7 @@ impl LocalMember {
 
     /// Returns false for retry, dead-letter and system topics.
     pub(super) fn is_listed_by_default(&self, name: &str) -> bool {
-        !name.starts_with(RETRY_PREFIX) && !name.starts_with(DLQ_PREFIX) && !self.server.is_system_topic(name)
+        !is_retry_or_dead_letter_queue(name) && !self.server.is_system_topic(name)
     }
 
     /// Names the consumer groups of topics that are sorted by name.
@@ -218,7 +218,7 @@ impl LocalMember {
 
     pub(super) async fn delete_topic(&self, old: &DeleteTopic) -> Result<(), Problem> {
         let name = old.topic.as_str();
-        if old.keep_settings && !name.starts_with(DLQ_PREFIX) {
+        if old.keep_settings && !is_dead_letter_queue(name) {
             let problem = "`keep_settings` works only for a topic of dead letters: to delete this topic, leave \
                      out `keep_settings`";
             return Err(ProblemKind::Invalid.with(problem));

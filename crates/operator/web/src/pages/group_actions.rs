@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use raftmq_api::text::one_line;
 use raftmq_api::*;
-use raftmq_message::topic::RETRY_PREFIX;
+use raftmq_message::topic::is_retry_queue;
 
 use crate::forms::{checkbox, input, select, select_broker, select_name, switch};
 use crate::pickers::{self, Choice};
@@ -14,19 +14,15 @@ use crate::visit::Visit;
 /// Returns the topics that a consumer group reads, without those of its retries.
 fn topics_of(group: &Group) -> Vec<&str> {
     let topics: BTreeSet<_> = group.queues.iter().map(|queue| queue.topic.as_str()).collect();
-    topics.into_iter().filter(|topic| !topic.starts_with(RETRY_PREFIX)).collect()
+    topics.into_iter().filter(|topic| !is_retry_queue(topic)).collect()
 }
 
 /// Returns the actions that somebody on call needs, which every page of the consumer group has.
 pub(super) fn urgent(visit: &Visit, group: &Group) -> Markup {
     let name = || group.summary.name.clone();
     let topics = topics_of(group);
-    let retries: BTreeSet<_> = group
-        .queues
-        .iter()
-        .map(|queue| queue.topic.as_str())
-        .filter(|topic| topic.starts_with(RETRY_PREFIX))
-        .collect();
+    let retries: BTreeSet<_> =
+        group.queues.iter().map(|queue| queue.topic.as_str()).filter(|topic| is_retry_queue(topic)).collect();
     let reset = ResetOffsets {
         group: name(),
         topic: topics.first().copied().unwrap_or_default().to_owned(),

@@ -11,13 +11,13 @@ use raftmq_message::topic::TIMER_TOPIC;
 
 use super::children::ChildCheck;
 use super::property_scan::PropertyScan;
-use crate::consume::retry_queues::is_retry_queue;
 use crate::error::Error;
 use crate::limits::BATCH_MESSAGES_MAX;
 use crate::metadata::dynamic_config::DynamicConfig;
 use crate::metadata::names::check_producer_group;
 use crate::produce::send::records::{RecordBuffer, SendSettings, append_record, illegal_message};
 use crate::produce::send::redirect::{self, Redirect};
+use crate::queue::kind::QueueKind;
 use crate::state::ProducerKeys;
 
 /// The `sys_flag` bits of a send request that are copied into its records. Those for IPv6 hosts are derived from the host
@@ -73,6 +73,8 @@ pub(super) struct MessageEncoder<'a> {
     pub(super) config: &'a DynamicConfig,
     pub(super) keys: &'a ProducerKeys,
     pub(super) send: &'a SendRequest<'a>,
+    /// The kind of the topic that the request names.
+    pub(super) kind: QueueKind<'a>,
     pub(super) children: ChildCheck<'a>,
     pub(super) queue_id: i32,
     /// Group to whose dead letter topic the message goes, if any.
@@ -95,7 +97,7 @@ impl MessageEncoder<'_> {
 
     fn encode_single(&self, out: &mut RecordBuffer) -> Result<EncodedRecords, Error> {
         let SendRequest { flag, body, born_timestamp_ms, .. } = *self.send;
-        let scanned = PropertyScan::new(self.send.properties, self.send.topic)?;
+        let scanned = PropertyScan::new(self.send.properties, self.kind)?;
         let flags = MessageFlags { of_producer: flag, of_children: self.children.child_flags(&scanned)? };
         let list = scanned.own_properties();
         let redirect = self.redirect(&scanned, &list)?;
@@ -166,10 +168,7 @@ impl MessageEncoder<'_> {
         let delayed =
             redirect::redirect_for_delay(list, timing, topic, queue_id, *delay_levels, delay_max, now_ms)?;
         // A consumer that cannot send a message back would stop at it.
-        if delayed
-            .as_ref()
-            .is_some_and(|redirect| redirect.topic == TIMER_TOPIC || !is_retry_queue(self.send.topic))
-        {
+        if delayed.as_ref().is_some_and(|redirect| redirect.topic == TIMER_TOPIC || !self.kind.is_retries()) {
             room.admit(&room.delayed, bytes)?;
         }
         Ok(delayed)
@@ -199,7 +198,7 @@ impl MessageEncoder<'_> {
     /// Encodes one record for each message of a batch. As in RocketMQ 5.4, the properties in the request header are not added to
     /// the messages. EMQX's connector puts the first message's properties there, and the other messages must not inherit them.
     fn encode_batch(&self, out: &mut BytesMut) -> Result<EncodedRecords, Error> {
-        if is_retry_queue(self.send.topic) {
+        if self.kind.is_retries() {
             return Err(illegal_message(self.settings, "a batch cannot be sent to a retry topic"));
         }
         self.scan_batched_properties(self.send.properties)?;
@@ -225,7 +224,7 @@ impl MessageEncoder<'_> {
 
     /// Scans the properties of a batch or of one of its messages. Fails if they ask for a delay or a transaction.
     fn scan_batched_properties<'l>(&'l self, list: &'l str) -> Result<PropertyScan<'l>, Error> {
-        let scanned = PropertyScan::new(list, self.send.topic)?;
+        let scanned = PropertyScan::new(list, self.kind)?;
         if scanned.timing.is_delayed() {
             return Err(illegal_message(self.settings, "the messages of a batch cannot be delayed"));
         }

@@ -7,6 +7,7 @@ use raftmq_message::properties::{self, names};
 use crate::error::Error;
 use crate::produce::send::broker_properties::{is_broker_property, remove_broker_properties};
 use crate::produce::send::redirect::{DeliveryTiming, remove_replaced_timer};
+use crate::queue::kind::QueueKind;
 use crate::state::MessageType;
 
 /// Properties that decide how a message is stored.
@@ -14,7 +15,7 @@ use crate::state::MessageType;
 pub(super) struct PropertyScan<'a> {
     /// All properties, as they were received.
     list: &'a str,
-    topic: &'a str,
+    kind: QueueKind<'a>,
     pub(super) unique_key: Option<&'a str>,
     /// True if the message has a property that only the broker may set.
     has_broker_properties: bool,
@@ -27,9 +28,9 @@ pub(super) struct PropertyScan<'a> {
 }
 
 impl<'a> PropertyScan<'a> {
-    /// Scans the encoded properties of a message to `topic` in one pass. Fails if `DELAY` is not a number.
-    pub(super) fn new(list: &'a str, topic: &'a str) -> Result<Self, Error> {
-        let mut scanned = Self { list, topic, ..Self::default() };
+    /// Scans the encoded properties of a message to a queue of this kind in one pass. Fails if `DELAY` is not a number.
+    pub(super) fn new(list: &'a str, kind: QueueKind<'a>) -> Result<Self, Error> {
+        let mut scanned = Self { list, kind, ..Self::default() };
         for (key, value) in properties::iter(list) {
             match key {
                 names::UNIQ_KEY => scanned.unique_key = Some(value),
@@ -37,7 +38,7 @@ impl<'a> PropertyScan<'a> {
                 names::PGROUP => scanned.producer_group = Some(value),
                 names::LITE_TOPIC => scanned.lite_topic = Some(value),
                 names::MULTI_DISPATCH => scanned.light_queues = Some(value),
-                _ if is_broker_property(key, topic) => scanned.has_broker_properties = true,
+                _ if is_broker_property(key, kind) => scanned.has_broker_properties = true,
                 _ => scanned.timing.add_property(key, value)?,
             }
         }
@@ -50,7 +51,7 @@ impl<'a> PropertyScan<'a> {
         if !self.has_broker_properties {
             return Cow::Borrowed(self.list);
         }
-        remove_broker_properties(&remove_replaced_timer(self.list), self.topic).into()
+        remove_broker_properties(&remove_replaced_timer(self.list), self.kind).into()
     }
 
     /// Returns the message's type, by the rules of RocketMQ's proxy.
