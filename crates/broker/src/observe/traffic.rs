@@ -92,6 +92,37 @@ fn tick_number(passed: Duration) -> u64 {
     passed.as_secs() / TRAFFIC_TICK.as_secs()
 }
 
+/// Samples of running totals. A rate is the difference between two of them.
+#[derive(Debug, Default)]
+pub struct TotalsHistory<T> {
+    /// Each sample with its tick, oldest first.
+    samples: VecDeque<(u64, T)>,
+}
+
+impl<T> TotalsHistory<T> {
+    /// Adds the sample of the tick `now`. Each window is a length and a resolution in ticks, and the shortest comes first. Keeps
+    /// one sample per step of the resolution for its age, and none that is older than all windows.
+    pub fn record(&mut self, now: u64, totals: T, windows: &[(u64, u64)]) {
+        self.samples.push_back((now, totals));
+        let mut last_slot = None;
+        self.samples.retain(|(tick, _)| {
+            let span = windows.iter().position(|(span, _)| now.saturating_sub(*tick) <= *span);
+            let slot = span.map(|span| (span, tick / windows[span].1));
+            slot.is_some() && std::mem::replace(&mut last_slot, slot) != slot
+        });
+    }
+
+    /// Returns the latest sample with its tick.
+    pub fn latest(&self) -> Option<&(u64, T)> {
+        self.samples.back()
+    }
+
+    /// Returns the first sample at or after the tick `from`.
+    pub fn first_from(&self, from: u64) -> Option<&T> {
+        self.samples.iter().find(|(tick, _)| *tick >= from).map(|(_, totals)| totals)
+    }
+}
+
 /// Traffic totals of one topic, queue or consumer group, with their history.
 #[derive(Debug, Default)]
 struct TrafficSeries {
@@ -100,7 +131,7 @@ struct TrafficSeries {
     /// The current totals.
     now: TrafficCounts,
     /// Each tick that had traffic, with the totals at its start, oldest first.
-    changes: VecDeque<(u64, TrafficCounts)>,
+    changes: TotalsHistory<TrafficCounts>,
     /// The names and totals that metrics report. Only the series of whole topics have them.
     reported: Option<Box<TopicTraffic>>,
 }
@@ -141,30 +172,17 @@ impl TrafficSeries {
     }
 
     fn add(&mut self, tick: u64, counts: TrafficCounts) {
-        if self.changes.back().is_none_or(|(last, _)| *last < tick) {
-            self.changes.push_back((tick, self.now));
-            self.thin_out_history(tick);
+        if self.changes.latest().is_none_or(|(last, _)| *last < tick) {
+            self.changes.record(tick, self.now, &TRAFFIC_WINDOWS);
         }
         self.now += counts;
-    }
-
-    /// Drops the totals that are older than a day. Of the others, keeps one per step of the resolution that [`TRAFFIC_WINDOWS`]
-    /// specifies for their age. `now` is the current tick.
-    fn thin_out_history(&mut self, now: u64) {
-        let mut last_slot = None;
-        self.changes.retain(|(tick, _)| {
-            let span = TRAFFIC_WINDOWS.iter().position(|(span, _)| now.saturating_sub(*tick) <= *span);
-            let slot = span.map(|span| (span, tick / TRAFFIC_WINDOWS[span].1));
-            slot.is_some() && std::mem::replace(&mut last_slot, slot) != slot
-        });
     }
 
     /// Returns the traffic in each of the `TRAFFIC_WINDOWS`, all of which end at `now`.
     fn window_counts(&self, now: Duration) -> RecentCounts {
         TRAFFIC_WINDOWS.map(|(span, _)| {
             let from = tick_number(now).saturating_sub(span).max(self.since);
-            let before =
-                self.changes.iter().find(|(tick, _)| *tick >= from).map_or(&self.now, |(_, before)| before);
+            let before = self.changes.first_from(from).unwrap_or(&self.now);
             let seconds = now.as_secs_f64() - (from * TRAFFIC_TICK.as_secs()) as f64;
             WindowCounts { counts: self.now.difference(before), seconds: seconds.max(1.0) }
         })
@@ -172,7 +190,7 @@ impl TrafficSeries {
 
     /// Returns true if the series had no traffic in the day before the tick `now`.
     fn is_silent(&self, now: u64) -> bool {
-        self.changes.back().is_none_or(|(tick, _)| now.saturating_sub(*tick) > TRAFFIC_WINDOWS[2].0)
+        self.changes.latest().is_none_or(|(tick, _)| now.saturating_sub(*tick) > TRAFFIC_WINDOWS[2].0)
     }
 }
 
@@ -397,7 +415,7 @@ mod tests {
         let is_about =
             |window: WindowCounts, seconds: f64| (window.counts.messages as f64 / seconds - 1.0).abs() < 0.1;
         assert!(is_about(hour, 3600.0) && is_about(day, 86_400.0), "{hour:?} {day:?}");
-        assert!(traffic.table.lock().series.values().all(|series| series.changes.len() < 50));
+        assert!(traffic.table.lock().series.values().all(|series| series.changes.samples.len() < 50));
         assert_eq!(message_counts(traffic.counts_of("t", Some(2), TrafficKind::Got("g"))), None);
         assert_eq!(message_counts(traffic.counts_of("t", None, TrafficKind::Put)), None);
         clock.0.fetch_add(3700, Ordering::Relaxed);

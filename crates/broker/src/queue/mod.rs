@@ -11,12 +11,14 @@
 //! | [`copies`] | what a copy of a message keeps |
 //! | [`child_reader`] | the same for a lite topic or a light queue |
 //! | `archived` | the parts of the archive that readers may see |
+//! | `bisect` | binary search over offsets |
 //! | `parcel` | the layout of carried messages |
 //! | [`message_search`] | search for messages by key or tag |
 //! | [`light_queues`] | topics and consumer groups that exist without an entry in a table |
 //! | `retry_names` | the names of retry queues |
 
 pub(crate) mod archived;
+pub(crate) mod bisect;
 pub mod child_reader;
 pub mod copies;
 pub mod denied_topics;

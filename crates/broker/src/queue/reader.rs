@@ -13,6 +13,7 @@ use raftmq_message::topic::{PARCEL_TOPIC, WAITING_TOPICS};
 use raftmq_store::{Boundary, ConsumeQueue, LogSlice, Store, StoreError, Unit};
 
 use crate::queue::archived::{ArchiveView, archived_slice, unreadable};
+use crate::queue::bisect::bisect;
 use crate::queue::child_reader::ChildReader;
 use crate::queue::kind::QueueKind;
 pub use crate::queue::parcel::Place;
@@ -281,18 +282,11 @@ impl<'a> QueueReader<'a> {
 
     /// Returns an offset that separates the messages which `is_before` accepts from the later ones.
     pub fn partition_point(&self, is_before: impl Fn(&RecordView<'_>) -> bool) -> Result<u64, StoreError> {
-        let mut open = 0..self.unexpired().end;
-        while !open.is_empty() {
-            let middle = open.start.midpoint(open.end);
+        bisect::<StoreError>(0..self.unexpired().end, |middle| {
             let place = self.places_from(middle, 1)?.pop();
             let record = place.map(|place| self.message_at(place.offset)).transpose()?.flatten();
-            if record.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| is_before(&record))) {
-                open.start = middle + 1;
-            } else {
-                open.end = middle;
-            }
-        }
-        Ok(open.start)
+            Ok(record.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(|record| is_before(&record))))
+        })
     }
 
     /// Returns the first carried messages in a range of offsets, in order.

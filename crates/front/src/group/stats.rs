@@ -1,10 +1,10 @@
 //! Counters of messages and requests: totals, and rates over the last 10 s, 1 min and 10 min. As in RocketMQ, "put" refers to
 //! sends and "get" to pulls.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use raftmq_broker::observe::traffic::TotalsHistory;
 use raftmq_world::Histogram;
 use serde::Serialize;
 
@@ -13,7 +13,7 @@ use crate::reply::{HandlerResult, Refusal, RefusalReason};
 /// Interval between two samples of the totals.
 pub(crate) const SAMPLE_SECONDS: usize = 10;
 /// Time spans of the reported rates, in samples.
-const RATE_SPANS_IN_SAMPLES: [usize; 3] = [1, 6, 60];
+const RATE_SPANS_IN_SAMPLES: [u64; 3] = [1, 6, 60];
 
 /// Totals since the broker started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -142,7 +142,7 @@ impl DailyTotals {
 #[derive(Debug, Default)]
 struct MinuteCounts {
     /// Number of samples that were taken.
-    samples: usize,
+    samples: u64,
     /// Counts at the start of this minute, and of the minute before.
     minute_start_counts: [PutCounts; 2],
 }
@@ -178,8 +178,8 @@ pub(crate) struct Stats {
     pub(crate) forward_times: Histogram,
     /// The numbers of refused requests by reason: at index 1 those of sends, and at index 0 those of all other requests.
     refusals: [[AtomicU64; RefusalReason::LABELS.len()]; 2],
-    /// The sampled totals of the last 10 min, oldest first.
-    samples: Mutex<VecDeque<TrafficTotals>>,
+    /// The sampled totals of the last 10 min. Each sample is one tick.
+    samples: Mutex<TotalsHistory<TrafficTotals>>,
     daily_totals: Mutex<DailyTotals>,
     minute_counts: Mutex<MinuteCounts>,
 }
@@ -312,24 +312,22 @@ impl Stats {
         self.daily_totals.lock().update(local_ms.div_euclid(DAY_MS), totals);
         self.minute_counts.lock().update(self.put_counts());
         let mut samples = self.samples.lock();
-        samples.push_back(totals);
-        if samples.len() > RATE_SPANS_IN_SAMPLES[2] + 1 {
-            samples.pop_front();
-        }
+        let tick = samples.latest().map_or(0, |(tick, _)| tick + 1);
+        samples.record(tick, totals, &[(RATE_SPANS_IN_SAMPLES[2], 1)]);
     }
 
     /// Returns a counter's rate per second over the last 10 s, 1 min and 10 min. If the broker has not run that long, the rate
     /// covers the samples taken so far.
     pub(crate) fn rates(&self, counter: impl Fn(&TrafficTotals) -> u64) -> [f64; 3] {
         let samples = self.samples.lock();
-        let Some(last) = samples.back() else { return [0.0; 3] };
+        let Some((tick, last)) = samples.latest() else { return [0.0; 3] };
         RATE_SPANS_IN_SAMPLES.map(|span| {
-            let span = span.min(samples.len() - 1);
+            let span = span.min(*tick);
             if span == 0 {
                 return 0.0;
             }
-            let before = &samples[samples.len() - 1 - span];
-            counter(last).saturating_sub(counter(before)) as f64 / (span * SAMPLE_SECONDS) as f64
+            let before = samples.first_from(tick - span).unwrap_or(last);
+            counter(last).saturating_sub(counter(before)) as f64 / (span * SAMPLE_SECONDS as u64) as f64
         })
     }
 }

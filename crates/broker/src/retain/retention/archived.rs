@@ -13,6 +13,7 @@ use super::checks;
 use super::needed_messages::UnconsumedLoss;
 use super::survey::{Backlogs, Survey};
 use crate::consume::owed::{self, Backlog, LiteLag};
+use crate::queue::bisect::bisect;
 use crate::replica::Replica;
 use crate::retain::archiving::split;
 use crate::retain::claims::{BacklogClaim, Claim, Stored, Stretch, decide};
@@ -130,7 +131,7 @@ impl ExpiringTopic<'_> {
         backlogs: &[Backlog],
         is_claimed_below: impl Fn(&Backlog, u64) -> bool,
     ) -> Result<Option<u64>, ReadError> {
-        let is_among_first = |count: usize| {
+        let is_among_first = |count: usize| -> Result<bool, ReadError> {
             let offsets = self.offsets_after(count)?;
             Ok(backlogs.iter().any(|backlog| is_claimed_below(backlog, first_of(&offsets, backlog))))
         };
@@ -138,17 +139,12 @@ impl ExpiringTopic<'_> {
         {
             return Ok(None);
         }
-        let mut open = 1..self.count;
-        while !open.is_empty() {
-            let middle = open.start.midpoint(open.end);
-            match is_among_first(middle) {
-                Ok(false) => open.start = middle + 1,
-                // A damaged object tells nothing, so the claim may begin before it.
-                Ok(true) | Err(ReadError::Damaged(_)) => open.end = middle,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(self.topic.object(open.start - 1).map(|object| object.id.start))
+        let count = bisect(1..self.count as u64, |count| match is_among_first(count as usize) {
+            // A damaged object tells nothing, so the claim may begin before it.
+            Err(ReadError::Damaged(_)) => Ok(false),
+            found => found.map(|is_among| !is_among),
+        })?;
+        Ok(self.topic.object(count as usize - 1).map(|object| object.id.start))
     }
 }
 

@@ -2,6 +2,7 @@
 //! and with the proposed settings, and deletes nothing. Everything may block on the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::ops::Range;
 
 use raftmq_message::RecordView;
@@ -11,6 +12,7 @@ use raftmq_store::{Boundary, ChildQueue, NO_PARENT, StoreError};
 use super::needed_messages::AssumedExpiry;
 use super::survey::Survey;
 use crate::queue::archived::unreadable;
+use crate::queue::bisect::bisect;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 use crate::retain::claims::{Claim, DiskNeed, Rules, Stored, Stretch, decide};
@@ -77,16 +79,9 @@ impl Bound {
     }
 }
 
-fn first_refused(mut open: Range<u64>, accepts: impl Fn(u64) -> bool) -> u64 {
-    while !open.is_empty() {
-        let middle = open.start.midpoint(open.end);
-        if accepts(middle) {
-            open.start = middle + 1;
-        } else {
-            open.end = middle;
-        }
-    }
-    open.start
+fn first_refused(open: Range<u64>, accepts: impl Fn(u64) -> bool) -> u64 {
+    let Ok(first) = bisect(open, |number| Ok::<_, Infallible>(accepts(number)));
+    first
 }
 
 /// Returns the physical offset from which children can read the log's messages from the archive. An earlier release

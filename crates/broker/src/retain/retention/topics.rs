@@ -6,6 +6,7 @@ use raftmq_store::{ConsumeQueue, StoreError};
 
 use super::needed_messages::{first_in_flight, physical_offset_of};
 use super::survey::{Backlogs, Survey};
+use crate::queue::bisect::bisect;
 use crate::queue::kind::QueueKind;
 use crate::queue::reader::{local_units, store_time};
 use crate::retain::claims::{Claim, Stored, Stretch, decide};
@@ -83,15 +84,6 @@ impl Survey {
             let stretch = Stretch { end: unit.physical_offset + 1, last_ms, bytes_to_end };
             Ok::<_, StoreError>(decide(&Stored::LogMessages(stretch), &self.rules, claims).goes())
         };
-        let mut open = queue.min_offset()..queue.max_offset();
-        while !open.is_empty() {
-            let middle = open.start.midpoint(open.end);
-            if goes(middle)? {
-                open.start = middle + 1;
-            } else {
-                open.end = middle;
-            }
-        }
-        Ok(open.start)
+        bisect(queue.min_offset()..queue.max_offset(), goes)
     }
 }
