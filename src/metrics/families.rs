@@ -8,7 +8,7 @@ use raftmq_broker::observe::traffic::{TopicTraffic, TopicTrafficKind};
 use raftmq_broker::retain::archiving::ArchiveStatus;
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_front::BudgetUsage;
-use raftmq_message::topic::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic};
+use raftmq_message::topic::{group_of_dlq_topic, is_retry_queue, is_system_group, is_system_topic};
 use raftmq_raft::{DiskStatus, MemberStatus, Role};
 use raftmq_store::NO_PARENT;
 
@@ -312,12 +312,7 @@ fn write_priority_lags(member: &MemberFigures, out: &mut Samples<'_, '_>) -> fmt
 
 /// Returns the values of [`CONSUMER_LABELS`].
 fn consumer_labels<'a>(topic: &'a str, group: &'a str) -> [&'a str; 4] {
-    [
-        topic,
-        group,
-        flag(is_system_topic(topic) || is_system_group(group)),
-        flag(topic.starts_with(RETRY_PREFIX)),
-    ]
+    [topic, group, flag(is_system_topic(topic) || is_system_group(group)), flag(is_retry_queue(topic))]
 }
 
 fn write_dead_letters(member: &MemberFigures, out: &mut Samples<'_, '_>) -> fmt::Result {
@@ -327,8 +322,7 @@ fn write_dead_letters(member: &MemberFigures, out: &mut Samples<'_, '_>) -> fmt:
         .iter()
         .map(|topic| &topic.traffic)
         .filter(|topic| topic.kind == TopicTrafficKind::Put);
-    let mut by_group =
-        stored.filter_map(|topic| Some((topic.topic.strip_prefix(DLQ_PREFIX)?, topic.messages)));
+    let mut by_group = stored.filter_map(|topic| Some((group_of_dlq_topic(&topic.topic)?, topic.messages)));
     by_group.try_for_each(|(group, messages)| out.number(&[group, flag(is_system_group(group))], messages))
 }
 

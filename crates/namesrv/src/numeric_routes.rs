@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use raftmq_message::topic::is_retry_topic;
+use raftmq_message::topic::is_retry_queue;
 use raftmq_remoting::body::TopicRouteData;
 use raftmq_remoting::codes::request;
 use raftmq_remoting::{Command, fastjson};
@@ -34,7 +34,7 @@ impl NumericRoutes {
         if request.code != request::GET_ROUTEINFO_BY_TOPIC || !request.is_from_old_cpp() {
             return;
         }
-        self.is_push_consumer |= request.ext.get("topic").is_some_and(|topic| is_retry_topic(&topic));
+        self.is_push_consumer |= request.ext.get("topic").is_some_and(|topic| is_retry_queue(&topic));
         let route = fastjson::parse::<TopicRouteData>(&answer.body).ok().filter(|_| self.is_push_consumer);
         let Some(route) = route else { return };
         let deadline = Instant::now() + LOOKUP_TIME_MAX;

@@ -17,7 +17,7 @@ use raftmq_client::{
     Client, ClientConfig, Message, MessageExt, MessageQueue, Producer, PullConsumer, PullOptions,
 };
 use raftmq_message::record::sys_flag;
-use raftmq_message::topic::{RETRY_PREFIX, is_system_topic};
+use raftmq_message::topic::{is_retry_queue, is_system_topic};
 use raftmq_world::World;
 use tokio::time::{Instant, sleep};
 
@@ -143,7 +143,7 @@ impl Target {
     async fn connect(args: &TopicArgs, name: &str, broker: &str, world: World) -> anyhow::Result<Self> {
         let topic = args.into.as_deref().unwrap_or(name).to_owned();
         ensure!(
-            !is_system_topic(&topic) && !topic.starts_with(RETRY_PREFIX),
+            !is_system_topic(&topic) && !is_retry_queue(&topic),
             "cannot restore into this topic, because the broker writes {topic} itself: name another topic \
              with --into"
         );

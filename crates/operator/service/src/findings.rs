@@ -507,24 +507,32 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
             tr!("finding-too-many-filters-remedy"),
         )
     }));
-    let is_dropped = |queue: &&QueueProgress| {
-        queue.lag > 0
-            && queue.lite_topic.is_none()
-            && !is_retry_queue(&queue.topic)
-            && !group.subscriptions.is_empty()
-            && !is_ended_lane(&group.summary)
-            && group.subscriptions.iter().all(|known| known.topic != queue.topic)
-    };
-    let dropped: BTreeSet<_> = group.queues.iter().filter(is_dropped).map(|queue| &queue.topic).collect();
-    found.extend(dropped.into_iter().map(|topic| {
-        Finding::new(
-            FindingName::TopicUnsubscribed,
-            Info,
-            tr!("finding-topic-unsubscribed", group = group.summary.name, topic),
-            tr!("finding-topic-unsubscribed-remedy"),
-        )
-    }));
     found
+}
+
+fn is_dropped(group: &Group, queue: &QueueProgress) -> bool {
+    queue.lag > 0
+        && queue.lite_topic.is_none()
+        && !is_retry_queue(&queue.topic)
+        && !group.subscriptions.is_empty()
+        && !is_ended_lane(&group.summary)
+        && group.subscriptions.iter().all(|known| known.topic != queue.topic)
+}
+
+fn of_dropped_topics(group: &Group) -> Vec<Finding> {
+    let dropped: BTreeSet<_> =
+        group.queues.iter().filter(|queue| is_dropped(group, queue)).map(|queue| &queue.topic).collect();
+    dropped
+        .into_iter()
+        .map(|topic| {
+            Finding::new(
+                FindingName::TopicUnsubscribed,
+                Info,
+                tr!("finding-topic-unsubscribed", group = group.summary.name, topic),
+                tr!("finding-topic-unsubscribed-remedy"),
+            )
+        })
+        .collect()
 }
 
 /// Returns a sentence about the queue that different subscriptions may block, because its consumer cannot defer messages.
@@ -603,17 +611,19 @@ fn causes_of_lag(group: &Group) -> Vec<Finding> {
             tr!("finding-shared-client-id-remedy"),
         ));
     }
-    let rest = without_deferred(group);
+    let rest = without_explained_lag(group);
     if needs_diagnosis(&rest.summary) && found.is_empty() {
         found.push(cause_of_lag(&rest));
     }
+    found.extend(of_dropped_topics(group));
     found
 }
 
-/// Takes the deferred messages out of the queues and the ages, as they say nothing about the pace of the consumers.
-fn without_deferred(group: &Group) -> Group {
+/// Takes out the deferred messages and the dropped topics, as they say nothing about the pace of the consumers.
+fn without_explained_lag(group: &Group) -> Group {
     let mut rest = group.clone();
-    if rest.summary.deferred > 0 {
+    rest.queues.retain(|queue| !is_dropped(group, queue));
+    if rest.summary.deferred > 0 || rest.queues.len() < group.queues.len() {
         for queue in rest.queues.iter_mut().filter(|queue| queue.deferred > 0) {
             queue.lag -= queue.deferred;
             queue.lag_ms = queue.undeferred_lag_ms.unwrap_or(0);
@@ -902,6 +912,26 @@ mod tests {
         };
         assert_eq!(beside_deferred(1000), "");
         assert!(beside_deferred(60_000).ends_with("waits at offset 96."));
+    }
+
+    #[test]
+    fn outage_and_dropped_topic_give_one_finding_each() {
+        let names = |change: fn(&mut Group)| {
+            let queue = QueueProgress { max_offset: 1, lag: 1, lag_ms: 60_000, ..Default::default() };
+            let summary =
+                GroupSummary { consumers: 1, lag: 1, lag_ms: 60_000, is_enabled: true, ..Default::default() };
+            let mut group = Group { summary, queues: vec![queue], ..Default::default() };
+            change(&mut group);
+            Vec::from_iter(diagnosed(group, 0).findings.into_iter().map(|finding| finding.name))
+        };
+        assert_eq!(
+            names(|group| (group.leaderless_brokers, group.summary.consumers) = (vec!["a".into()], 0)),
+            ["no-leader"]
+        );
+        assert_eq!(
+            names(|group| group.subscriptions.push(Subscription { topic: "U".into(), ..Default::default() })),
+            ["topic-unsubscribed"]
+        );
     }
 
     #[test]
