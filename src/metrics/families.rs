@@ -3,8 +3,8 @@
 use std::fmt;
 
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
+use raftmq_broker::counters::traffic::{TopicTraffic, TopicTrafficKind};
 use raftmq_broker::observe::lag::TopicLag;
-use raftmq_broker::observe::traffic::{TopicTraffic, TopicTrafficKind};
 use raftmq_broker::retain::archiving::ArchiveStatus;
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_front::BudgetUsage;

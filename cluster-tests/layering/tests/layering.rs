@@ -151,7 +151,7 @@ const FORBIDDEN_IN_SERVICE: &[&str] = &[
 
 /// The modules directly in these folders are subjects rather than layers. They use each other in a circle,
 /// although their files do not. The list is sorted, and should only get shorter.
-const FOLDERS_WITH_CIRCLES: [&str; 5] = ["crates/broker/src", "raft/src", "src", "src/cli", "store/src"];
+const FOLDERS_WITH_CIRCLES: [&str; 2] = ["raft/src", "store/src"];
 
 fn workspace_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))

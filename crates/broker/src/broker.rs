@@ -7,6 +7,7 @@
 //! | `spreading` | the stored queues that topics have on all broker groups |
 //! | `families` | reports on a base group together with its lanes |
 //! | `tasks` | the background tasks |
+//! | [`report`] | a report on a consumer group |
 
 mod adoption;
 mod consuming;
@@ -14,6 +15,7 @@ mod deploying;
 mod families;
 mod messages;
 mod metadata;
+pub mod report;
 mod reshaping;
 mod services;
 mod spreading;
@@ -31,22 +33,22 @@ use raftmq_store::{FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES_MAX};
 use raftmq_world::Threads;
 use tokio::sync::watch;
 
+use crate::clients::locks::QueueLockManager;
 use crate::clients::{ClientRegistry, Connection};
 use crate::consume::deploy::Gate;
 use crate::consume::lite::LiteService;
-use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
 use crate::consume::pop::{PopDependencies, PopService};
 use crate::consume::pull::PullService;
 use crate::consume::resets::OffsetResetter;
+use crate::counters::traffic::Traffic;
 use crate::env::BrokerEnv;
 use crate::limits::{COPY_ROOM_BYTES, Limits, SUBMIT_BATCH_BYTES};
 use crate::metadata::dynamic_config::{DynamicConfig, DynamicConfigStore};
-use crate::metadata::{ConsumerGroupRegistry, Deletions, LaneChecks, SystemTopics, TopicRegistry};
+use crate::metadata::{ConsumerGroupRegistry, LaneChecks, SystemTopics, TopicRegistry};
 use crate::observe::consume_progress::ConsumeProgress;
 use crate::observe::table_usage::{TableUsage, TableUsageMonitor};
-use crate::observe::traffic::Traffic;
 use crate::produce::delay::{DelayDelivery, DelayLevels};
 use crate::produce::group_clock::GroupClock;
 use crate::produce::send::{SendEncoder, SendLimits, SendSettings};
@@ -57,6 +59,7 @@ use crate::queue::message_search::MessageSearch;
 use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::retain::archiving::Archiver;
+use crate::retain::deletion::Deletions;
 use crate::retain::group_cleaner::GroupCleaner;
 use crate::retain::retention::Retention;
 use crate::state::{State, Views};
@@ -203,7 +206,7 @@ impl<C: Connection> Broker<C> {
         let lanes = LaneChecks {
             replica: replica.clone(),
             subscriptions: clients.clone(),
-            offsets: offsets.clone(),
+            readers: offsets.readers.clone(),
             locks: locks.clone(),
         };
         let consumer_groups = Arc::new(ConsumerGroupRegistry::new(

@@ -1,13 +1,17 @@
 //! Errors of broker operations.
 
+mod metadata;
+
 use raftmq_archive::{BucketError, ReadError};
+use raftmq_filter::SqlError;
 use raftmq_message::child::LITE_NAME_RULE;
 use raftmq_message::topic::{CONSUMER_GROUP_LEN_MAX, NameError};
 use raftmq_raft::{ChangeError, MissingFeatureLevel, ProposeError};
 use raftmq_store::{StoreError, UnreadableReason};
 
-use crate::consume::filter::FilterError;
-use crate::metadata::{AttributeError, MetadataError};
+use crate::limits::{EXPRESSION_BYTES_MAX, SQL_EXPRESSION_OPERATIONS_MAX, SQL_OPERATIONS_PER_GROUP_MAX};
+
+pub use metadata::{AttributeError, MetadataError};
 
 /// Says why nobody knows whether a proposal was stored.
 pub(crate) fn reason_of_unknown_outcome(error: &ProposeError) -> String {
@@ -468,6 +472,25 @@ impl From<&ProposeError> for Error {
             ProposeError::NotLeader { .. } => NotServing::NoLeader.into(),
         }
     }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FilterError {
+    #[error(transparent)]
+    Sql(#[from] SqlError),
+    #[error("the filter expression has {0} bytes, but the limit is {EXPRESSION_BYTES_MAX}")]
+    TooLong(usize),
+    #[error("the filter expression has {0} operations, but the limit is {SQL_EXPRESSION_OPERATIONS_MAX}")]
+    TooManyOperations(usize),
+    #[error(
+        "the consumer group's filter expressions are too complex: in total, they may contain at most \
+         {SQL_OPERATIONS_PER_GROUP_MAX} operations, such as comparisons"
+    )]
+    TooManyOperationsOfGroup,
+    #[error("unknown expression type {0}")]
+    UnknownType(String),
+    #[error("the filter expression {0:?} names no tag: give at least one tag, or * for all messages")]
+    NoTag(String),
 }
 
 #[cfg(test)]

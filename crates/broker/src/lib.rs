@@ -1,18 +1,22 @@
 //! The broker of one Raft group: topics, consumer groups, sends, pulls, offsets, locks, delayed messages and transactions.
 //!
+//! Each module uses only those below it.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`broker`] | [`Broker`]: creates and runs all parts of one broker group's broker, and offers the operations that span them |
-//! | [`metadata`] | topics, consumer groups, their attributes, and settings |
+//! | [`observe`] | reports on lag, events and the usage of tables |
+//! | [`retain`] | claims, expiry, carrying, archiving and deletions |
+//! | [`consume`] | pull, pop, offsets, resets and retries |
 //! | [`produce`] | sends, delays and transactions |
-//! | [`consume`] | pull, pop, offsets, resets, retries and locks |
-//! | [`queue`] | the kinds of queues; reading and searching, wherever a message is stored |
-//! | [`retain`] | claims, expiry, carrying and archiving |
-//! | [`observe`] | lag, traffic and tasks |
+//! | [`metadata`] | topics, consumer groups, their attributes, and settings |
+//! | [`clients`] | connected producers and consumers by group, with their subscriptions and queue locks |
+//! | [`queue`] | the kinds of queues; reading, filtering and searching, wherever a message is stored |
 //! | [`leader`] | the one way to write to the log |
-//! | [`state`] | replicated tables, and the ConsumeQueues and indexes derived from the commit log |
-//! | [`clients`] | connected producers and consumers by group, with their subscriptions |
 //! | [`replica`] | this member's role in the Raft group, its store and its state |
+//! | [`state`] | replicated tables, and the ConsumeQueues and indexes derived from the commit log |
+//! | [`counters`] | traffic, and the progress of tasks |
+//! | [`names`] | checks of group names |
 //! | [`mod@env`], [`error`], [`limits`] | clock, threads and process id; errors; limits |
 //! | `sparse_map` | shrinks hash maps that have lost most of their entries |
 //!
@@ -26,11 +30,13 @@
 pub mod broker;
 pub mod clients;
 pub mod consume;
+pub mod counters;
 pub mod env;
 pub mod error;
 pub mod leader;
 pub mod limits;
 pub mod metadata;
+pub mod names;
 pub mod observe;
 pub mod produce;
 pub mod queue;

@@ -40,7 +40,7 @@ impl Default for Limits {
         Self {
             held_pulls: 100_000,
             held_pulls_per_connection: 4096,
-            queues_per_topic: crate::queue::retry_names::RESEND_QUEUE_ID,
+            queues_per_topic: QUEUES_PER_TOPIC_MAX,
             groups: 100_000,
             clients_per_group: 10_000,
             memberships: 500_000,
@@ -60,6 +60,9 @@ impl Default for Limits {
 pub fn is_within_share(limit: usize, used: usize, held: usize) -> bool {
     used <= limit || used + held <= limit.saturating_add(limit / 4)
 }
+
+/// No topic has more queues. Stored messages depend on this number, as it is also `RESEND_QUEUE_ID`.
+pub(crate) const QUEUES_PER_TOPIC_MAX: u32 = 1024;
 
 /// Returns a limit together with the reserve for small holders, and another quarter for operators.
 pub const fn with_reserves(limit: usize) -> usize {

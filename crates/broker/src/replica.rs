@@ -1,6 +1,8 @@
 //! [`Replica`]: the local member of a Raft group. Provides the role in which it serves clients, and access to the log and
 //! the replicated state. It only reads; [`crate::leader`] writes.
 
+pub(crate) mod term;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,10 +13,10 @@ use raftmq_store::Store;
 use raftmq_world::Threads;
 use tokio::sync::watch;
 
+use crate::counters::tasks::TaskMonitor;
 use crate::error::{Error, NotServing};
-use crate::leader::term::LatestTerm;
 use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
-use crate::observe::tasks::TaskMonitor;
+use crate::replica::term::LatestTerm;
 use crate::state::{CONFIRMATION_FEATURE_LEVEL, Incident, State, SubscriptionGroup, push_event};
 
 /// Role in which a member serves a pull.

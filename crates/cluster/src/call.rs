@@ -6,8 +6,8 @@ use raftmq_api::language::Language;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
 };
+use raftmq_broker::counters::tasks::Stall;
 use raftmq_broker::metadata::Definition;
-use raftmq_broker::observe::tasks::Stall;
 use raftmq_broker::state::{HandoverCommand, JournalEntry, Record, Reshaping, Spread, Stage, Topic};
 use raftmq_message::kv::Namespaces;
 use raftmq_message::matched_texts::{EARLIER_RELEASE, OUTCOME_FIELD, is_outcome_unknown};

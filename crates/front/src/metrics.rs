@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_broker::clients::Client;
+use raftmq_broker::counters::traffic::TopicTraffic;
 use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 use raftmq_broker::observe::lag::{TopicLag, consumer_lags};
 use raftmq_broker::observe::table_usage::TableUsage;
-use raftmq_broker::observe::traffic::TopicTraffic;
 use raftmq_broker::retain::retention::{UnconsumedLoss, is_routine_hold};
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
-use raftmq_broker::metadata::{AttributeError, MetadataError};
+use raftmq_broker::error::{AttributeError, MetadataError};
 use raftmq_broker::{ChildError, Error, LimitReached, NotServing};
 use raftmq_message::matched_texts::{OUTCOME_FIELD, is_outcome_unknown};
 use raftmq_remoting::codes::{request, response};

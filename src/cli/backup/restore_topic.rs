@@ -10,9 +10,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use raftmq_api::text::counted;
 use raftmq_api::{ChangeTopic, CreateTopic, GetTopic, ProblemKind, Service, TopicPermission, split_answer};
-use raftmq_broker::metadata::perm;
 use raftmq_broker::queue::copies::resent_properties;
-use raftmq_broker::state::{MESSAGE_TYPE, MessageType, Topic};
+use raftmq_broker::state::{MESSAGE_TYPE, MessageType, Topic, perm};
 use raftmq_client::{
     Client, ClientConfig, Message, MessageExt, MessageQueue, Producer, PullConsumer, PullOptions,
 };

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use raftmq_api::text::{counted, quoted};
-use raftmq_broker::consume::retry_queues::is_resent_into_child;
+use raftmq_broker::queue::retry_queues::is_resent_into_child;
 use raftmq_broker::state::{Removal, Removals, State, Topic, TopicCommand, Topics};
 use raftmq_client::MessageExt;
 use raftmq_message::record::{RecordIter, RecordView, sys_flag};

@@ -9,7 +9,7 @@ use raftmq_api::ProblemKind;
 use raftmq_api::text::{counted, one_line, quoted};
 use raftmq_api::time::Position;
 use raftmq_broker::archive::{ObjectId, Salvage, objects_among};
-use raftmq_broker::consume::retry_queues::RESEND_QUEUE_ID;
+use raftmq_broker::queue::retry_queues::RESEND_QUEUE_ID;
 use raftmq_client::MessageExt;
 
 use crate::cli::operations::terminal::{note, read_position};

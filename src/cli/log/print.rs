@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use raftmq_api::text::{counted, one_line, safe_json, shortened};
 use raftmq_api::time::format_time;
-use raftmq_broker::consume::retry_queues::is_resent_into_child;
+use raftmq_broker::queue::retry_queues::is_resent_into_child;
 use raftmq_broker::state::State;
 use raftmq_client::MessageExt;
 use raftmq_message::record::{RecordIter, store_timestamp_ms};

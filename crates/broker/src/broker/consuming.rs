@@ -7,13 +7,13 @@ use raftmq_message::RecordView;
 
 use super::Broker;
 use crate::clients::{Connection, SubscriptionLookup};
-use crate::consume::filter::{Filter, FilterError};
 use crate::consume::interventions::{Intervention, Skip};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
 use crate::consume::owed::{Fate, Passage, fate_of, passage_of};
-use crate::consume::retry_queues::Pair;
-use crate::error::Error;
+use crate::error::{Error, FilterError};
+use crate::queue::filter::Filter;
+use crate::queue::retry_queues::Pair;
 use crate::queue::stale_offsets::GroupPlace;
 use crate::state::{Subscriber, SubscriptionGroup};
 

@@ -5,9 +5,9 @@ use raftmq_message::topic::retry_topic;
 use raftmq_raft::Purpose;
 
 use super::Broker;
+use crate::clients::readers::Protocol;
 use crate::clients::{Connection, ConsumeType, SubscriptionLookup};
 use crate::consume::deploy::Pace;
-use crate::consume::readers::Protocol;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::SendBack;

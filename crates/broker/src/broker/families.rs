@@ -8,12 +8,12 @@ use raftmq_message::topic::retry_topic;
 use raftmq_store::StoreError;
 
 use super::Broker;
+use crate::clients::readers::Protocol;
 use crate::clients::{Audience, Connection, SubscriptionLookup};
-use crate::consume::filter::Filter;
 use crate::consume::owed::{Backlog, Fate, may_go_to_relative, newest_copy_at, origin_of};
-use crate::consume::readers::Protocol;
-use crate::consume::retry_queues::{addressee, is_retry_queue};
+use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{addressee, is_retry_queue};
 use crate::state::{Family, PopQueue};
 
 /// A preview reads this many messages of a queue to tell whose they are. All further ones count for the lane.

@@ -9,7 +9,8 @@ use crate::clients::Connection;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfig;
-use crate::metadata::{GroupChange, GroupDeletion, RequestModeChange, TopicDeletion};
+use crate::metadata::{GroupChange, RequestModeChange};
+use crate::retain::deletion::{GroupDeletion, TopicDeletion};
 use crate::state::{Handover, HandoverCommand, Journal, JournalCommand, LayoutCommand, LayoutTable};
 
 impl<C: Connection> Broker<C> {

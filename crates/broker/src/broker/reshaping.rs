@@ -15,11 +15,11 @@ use crate::consume::broadcasters::Roster;
 use crate::consume::owed::{Backlog, LiteLag, is_bound};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
-use crate::metadata::perm;
 use crate::queue::QueueKind;
 use crate::queue::reader::QueueReader;
 use crate::state::{
     Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, Era, NewQueue, Reshaping, Stage, Topic,
+    perm,
 };
 
 /// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,

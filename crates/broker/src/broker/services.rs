@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use super::Broker;
+use crate::clients::locks::QueueLockManager;
 use crate::clients::{ClientRegistry, Connection};
-use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
 use crate::consume::resets::OffsetResetter;
+use crate::counters::traffic::Traffic;
 use crate::metadata::{ConsumerGroupRegistry, TopicRegistry};
 use crate::observe::consume_progress::ConsumeProgress;
-use crate::observe::traffic::Traffic;
 use crate::produce::delay::DelayDelivery;
 use crate::produce::send::SendEncoder;
 use crate::produce::transactions::Transactions;

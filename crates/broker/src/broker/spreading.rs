@@ -9,8 +9,7 @@ use super::Broker;
 use crate::clients::Connection;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
-use crate::metadata::perm;
-use crate::state::{NamedCommand, Spread, Spreads, Stage};
+use crate::state::{NamedCommand, Spread, Spreads, Stage, perm};
 
 impl<C: Connection> Broker<C> {
     /// Returns true if producers should send to other broker groups, whatever the permissions of the topics are.

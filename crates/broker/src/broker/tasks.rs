@@ -9,14 +9,14 @@ use raftmq_raft::Role;
 use super::Broker;
 use crate::clients::Connection;
 use crate::consume::filter_history::FilterRecorder;
-use crate::consume::lite::LiteCleaner;
 use crate::consume::pop::PopTask;
 use crate::consume::start_marks::MarkWriter;
 use crate::consume::steward::{Steward, StewardParts};
+use crate::counters::tasks::Task;
 use crate::leader::{LeaderTask, Leadership, run_while_leading};
 use crate::observe::event_writer::EventWriter;
-use crate::observe::tasks::Task;
 use crate::produce::delay::TIMER_DROP_INTERVAL;
+use crate::retain::lite_cleaner::LiteCleaner;
 
 /// A leader that could not create the system topics tries again after this pause.
 const SYSTEM_TOPICS_RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::consume::filter::{Filter, FilterError, SUB_ALL, is_tag_type};
+use crate::error::FilterError;
+use crate::queue::filter::{Filter, SUB_ALL, is_tag_type};
 
 /// A client's connection. The server that accepts connections implements this.
 pub trait Connection: Send + Sync + 'static {
@@ -209,7 +210,7 @@ impl Subscription {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consume::filter::TagsCodeMatch;
+    use crate::queue::filter::TagsCodeMatch;
 
     #[test]
     fn subscription_uses_tags_that_its_client_has_parsed() {

@@ -17,14 +17,18 @@
 //! | `audience` | what a read needs to know about the consumers of its group |
 //! | `members` | the members of one group |
 //! | `data` | the information that clients send in heartbeats |
+//! | [`locks`] | queue locks of orderly consumers |
+//! | `readers` | the topics that consumer groups pull and pop |
 
 mod address_counts;
 mod audience;
 mod data;
 mod group;
 mod listing;
+pub mod locks;
 mod members;
 mod queries;
+pub(crate) mod readers;
 mod registry;
 mod subscriptions;
 mod tables;

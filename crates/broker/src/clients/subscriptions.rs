@@ -6,8 +6,9 @@ use std::sync::Arc;
 use raftmq_world::hash::hash_of;
 
 use super::data::{MessageModel, Subscription};
-use crate::consume::filter::{Filter, FilterError, SUB_ALL, is_tag_type, split_tags};
+use crate::error::FilterError;
 use crate::limits::SQL_OPERATIONS_PER_GROUP_MAX;
+use crate::queue::filter::{Filter, SUB_ALL, is_tag_type, split_tags};
 
 /// A subscription from a heartbeat, with its filter or the error in its expression.
 #[derive(Debug)]

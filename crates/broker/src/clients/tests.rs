@@ -3,9 +3,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
-use crate::consume::filter::{Filter, FilterError};
-use crate::error::LimitReached;
+use crate::error::{FilterError, LimitReached};
 use crate::limits::{CLIENT_EXPIRY, Limits};
+use crate::queue::filter::Filter;
 
 /// The id of the only connection with another address.
 const FROM_OTHER_HOST: u64 = 1_000_000;

@@ -4,8 +4,9 @@ use raftmq_world::hash::HashMap;
 
 use parking_lot::Mutex;
 
-use crate::consume::filter::{Filter, FilterError};
+use crate::error::FilterError;
 use crate::limits::{CACHED_FILTER_BYTES_MAX, CACHED_FILTERS_MAX};
+use crate::queue::filter::Filter;
 
 /// A cache of parsed filters with a young and an old generation. When the young generation is full, the old one is discarded and
 /// the young one takes its place. A filter found in the old generation is copied to the young one, so filters in use stay cached.

@@ -7,12 +7,12 @@ use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
 use crate::clients::{ClientRegistry, Connection, SubscriptionLookup};
-use crate::consume::filter::Filter;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::skips::step_command;
+use crate::counters::traffic::Traffic;
 use crate::error::Error;
 use crate::leader::{Entry, LeaderTask, Leadership};
-use crate::observe::traffic::Traffic;
+use crate::queue::filter::Filter;
 use crate::replica::Replica;
 use crate::state::{FilterTexts, HISTORY_FEATURE_LEVEL, ReadingStep, SkipCommand, Skips};
 

@@ -4,16 +4,16 @@
 use raftmq_message::RecordView;
 use raftmq_message::topic::{dlq_topic, retry_topic};
 
+use crate::clients::readers::Protocol;
 use crate::clients::{Audience, ConsumeType};
 use crate::consume::deploy::Gate;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Backlog, is_bound, lease_of, light_backlog, lite_place};
-use crate::consume::readers::Protocol;
-use crate::consume::retry_queues::{addressee, is_retry_queue};
 use crate::error::Error;
 use crate::produce::send::origin_topic;
 use crate::queue::light_queues::light_queues_of;
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{addressee, is_retry_queue};
 use crate::replica::Replica;
 use crate::state::{PopQueue, Receipt};
 

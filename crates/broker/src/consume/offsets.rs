@@ -17,14 +17,15 @@ use raftmq_raft::{Change, Purpose, Role, RoleState};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::consume::readers::{Protocol, Readers};
-use crate::consume::retry_queues::is_retry_queue_of;
+use crate::clients::readers::{Protocol, Readers};
 use crate::consume::skips::with_jumps;
+use crate::counters::tasks::Task;
 use crate::error::{Error, LimitReached};
 use crate::leader::{CommitLock, Entry, Leadership, in_time};
 use crate::limits::{Limits, OFFSETS_BATCH_DELAY, OFFSETS_COMMAND_BYTES};
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::observe::tasks::Task;
+use crate::queue::queues::NewGroupQueue;
+use crate::queue::retry_queues::is_retry_queue_of;
 use crate::replica::Replica;
 use crate::state::{
     AppliedReset, Jump, OffsetCommand, OffsetCommit, Offsets, PendingReset, PopCommand, Pops,
@@ -49,7 +50,7 @@ pub struct PendingOffsets {
     committed: Arc<Offsets>,
     dynamic_config: Arc<DynamicConfigStore>,
     max: usize,
-    pub(crate) readers: Readers,
+    pub(crate) readers: Arc<Readers>,
 }
 
 /// Consumer offsets that the leader has accepted but not yet replicated.
@@ -128,7 +129,7 @@ impl PendingOffsets {
             committed,
             dynamic_config,
             max: limits.pending_offsets,
-            readers: Readers::default(),
+            readers: Arc::default(),
         }
     }
 
@@ -611,15 +612,6 @@ impl PendingOffsetTable {
             self.offsets.remove(&commit.group);
         }
     }
-}
-
-/// The facts about a queue that [`initial_offset`] needs to decide where a consumer group without a committed offset starts.
-#[derive(Clone, Copy, Debug)]
-pub struct NewGroupQueue {
-    pub min_offset: u64,
-    pub max_offset: u64,
-    /// The size of the log from the queue's first message to the end, in bytes.
-    pub bytes_behind: u64,
 }
 
 /// Returns the offset at which a group without a committed offset starts, by the rule of RocketMQ 4.9. `memory_bytes` is the size

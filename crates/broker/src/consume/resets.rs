@@ -19,13 +19,13 @@ use crate::consume::offsets::{PendingOffsets, split_resets};
 use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, topics_of};
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
-use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic};
 use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
 use crate::produce::send::{FailedDelivery, MessageCopy};
 use crate::queue::queues::{QueueLookup, read_all};
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{Pair, is_retry_queue, popped_topic};
 use crate::replica::Replica;
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, Incident,

@@ -11,9 +11,9 @@ use std::time::Duration;
 use raftmq_raft::{Outcomes, ProposeError, Purpose, Role, RoleState, Table};
 
 use super::entry::{Entry, NotStored, WriteOutcome};
-use super::term::Term;
 use crate::error::{Error, NotServing, reason_of_unknown_outcome};
 use crate::replica::Replica;
+use crate::replica::term::Term;
 
 /// Clients do not wait longer than this for a response.
 pub(crate) const CLIENT_PATIENCE: Duration = Duration::from_secs(3);

@@ -7,14 +7,12 @@
 //! | `locks` | the locks that keep writers apart, in the only order in which they can be taken |
 //! | `task` | tasks that run while this member leads |
 //! | `sends` | the messages of producers, which are valid in any term |
-//! | `term` | the state that all writers of a term share |
 
 mod entry;
 mod leadership;
 mod locks;
 mod sends;
 mod task;
-pub(crate) mod term;
 #[cfg(test)]
 mod tests;
 

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use raftmq_raft::Purpose;
 use tokio::sync::oneshot;
 
-use super::term::Term;
 use super::*;
+use crate::replica::term::Term;
 use crate::state::{Topic, TopicCommand, Topics};
 use crate::tests::start_single_member;
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftmq_access::Need;
 use raftmq_message::topic::{TOPIC_NAME_LEN_MAX, validate_topic};
 
-use super::error::AttributeError;
+use crate::error::AttributeError;
 use crate::state::{
     DEDUP_WINDOW_MS, MESSAGE_TYPE, PRIORITY_FACTOR, RESERVE_TIME, RETENTION_MS, delivery_attributes,
     lite_attributes,

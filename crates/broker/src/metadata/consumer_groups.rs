@@ -10,16 +10,16 @@ use super::dynamic_config::DynamicConfigStore;
 use super::entries::{add_entry, put_entry};
 use super::group_change::GroupChange;
 use super::lanes::{LaneChecks, store_lane};
-use super::names::check_group_name;
-use super::perm::READ_WRITE;
 use super::topics::TopicRegistry;
 use super::unused_lanes::UnusedLanes;
-use crate::consume::retry_queues::{is_for_pops_only, queues_for_priorities};
 use crate::error::{Error, LimitReached};
 use crate::leader::{Entry, Leadership, in_time};
+use crate::names::check_group_name;
 use crate::queue::retry_names::is_retry_queue;
+use crate::queue::retry_queues::{is_for_pops_only, queues_for_priorities};
 use crate::replica::Replica;
 use crate::state::delivery_attributes::is_delivery_attribute;
+use crate::state::perm::READ_WRITE;
 use crate::state::{
     CHILDREN_FEATURE_LEVEL, DEPLOYMENT_FEATURE_LEVEL, Removal, Removals, SubscriptionGroup, Topic,
     UnusedGroupCommand, UnusedGroups, is_child,

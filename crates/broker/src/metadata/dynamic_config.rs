@@ -13,11 +13,10 @@ use raftmq_store::FRAME_PAYLOAD_BYTES_MAX;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::{TIMER_DELAY_MAX, TableLimits};
-use crate::metadata::perm;
 use crate::metadata::setting_format::Format::{self, Choice, HoursOfDay, Number, Seconds, Size, Time};
 use crate::metadata::setting_format::{Field, HOUR_MS};
 use crate::replica::Replica;
-use crate::state::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides, Topic};
+use crate::state::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides, Topic, perm};
 
 /// The values of all settings that can be changed at run time.
 #[derive(Clone, Debug)]

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::attributes::{AttributeChanges, GROUP_ATTRIBUTES};
-use super::error::MetadataError;
-use super::names::check_group_name;
-use crate::error::Error;
+use crate::error::{Error, MetadataError};
+use crate::names::check_group_name;
 use crate::state::delivery_attributes::{DRAINING, LANE_BASE};
 use crate::state::{GroupSubscription, PRIORITY_FACTOR, RetryPolicy, SubscriptionGroup};
 

@@ -1,24 +1,20 @@
-//! The rules for creating, changing, ending and deleting lanes.
+//! The rules for creating, changing and ending lanes.
 
 use std::sync::Arc;
 
-use raftmq_message::topic::{dlq_topic, is_system_group, retry_topic};
+use raftmq_message::topic::{is_system_group, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use super::GroupChange;
 use crate::clients::SubscriptionLookup;
-use crate::consume::filter::Filter;
-use crate::consume::locks::QueueLockManager;
-use crate::consume::offsets::PendingOffsets;
-use crate::consume::owed::{Backlog, Retries, topics_of};
-use crate::consume::readers::Protocol;
+use crate::clients::locks::QueueLockManager;
+use crate::clients::readers::{Protocol, Readers};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
+use crate::queue::filter::Filter;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::{LANE_ENDED, LANE_IDLE_MS, LANE_RULE, Lane};
-use crate::state::{
-    GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule, Lanes, State, SubscriptionGroup,
-};
+use crate::state::{GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule, Lanes, SubscriptionGroup};
 
 /// A base group can have this many lanes that have not ended.
 const LANES_PER_BASE_MAX: usize = 64;
@@ -43,7 +39,7 @@ impl GroupChange {
 pub(crate) struct LaneChecks {
     pub(crate) replica: Arc<Replica>,
     pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
-    pub(crate) offsets: Arc<PendingOffsets>,
+    pub(crate) readers: Arc<Readers>,
     pub(crate) locks: Arc<QueueLockManager>,
 }
 
@@ -151,7 +147,7 @@ impl LaneChecks {
             ));
         }
         let retries = retry_topic(group);
-        let is_pulled = |topic: &str| self.offsets.readers.reads(Protocol::Pull, group, topic);
+        let is_pulled = |topic: &str| self.readers.reads(Protocol::Pull, group, topic);
         let mut without_retries = audience.parties.iter().filter(|party| party.get(&retries).is_none());
         if !is_ending
             && (audience.is_broadcasting() || without_retries.any(|party| party.topics().any(is_pulled)))
@@ -190,64 +186,4 @@ pub(super) async fn store_lane(
     let command = LaneCommand::SetRule { base: lane.base.to_owned(), lane: group.name.clone(), rule };
     let change = Change::new::<Groups>(&GroupCommand::Put(group.clone()))?.with_command::<Lanes>(&command)?;
     Leadership::current(replica)?.write(Entry::Change(Purpose::Ordinary, change)).in_time().await.map(drop)
-}
-
-/// Checks that the deletion of a consumer group leaves no message of a lane without an owner.
-pub(super) async fn check_deletion(
-    retries: &Arc<Retries>,
-    subscriptions: &dyn SubscriptionLookup,
-    name: &str,
-) -> Result<(), Error> {
-    let state: &State = retries.replica.state();
-    let family = state.lanes.family_of(name);
-    let group = state.groups.get(name);
-    let Some(lane) = group.as_ref().and_then(|group| group.lane()) else {
-        return match family
-            .as_ref()
-            .and_then(|family| family.lanes().find(|lane| family.end_of(lane).is_none()))
-        {
-            Some(lane) => refusal(format!(
-                "cannot delete the consumer group, because {name} has the lane {lane}: end that lane first"
-            )),
-            None => Ok(()),
-        };
-    };
-    let base = lane.base;
-    if !lane.has_ended {
-        return refusal(format!(
-            "cannot delete the consumer group, because {name} is a lane of {base}: end it first, so that \
-             {base} gets the lane's messages"
-        ));
-    }
-    if subscriptions.audience(name, None).is_some() {
-        return refusal(format!(
-            "the lane {name} still has consumers, which would create the deleted lane again as an \
-             ordinary consumer group: stop the consumers first"
-        ));
-    }
-    let lane_name = name.to_owned();
-    let has_retries = move |retries: &Retries| {
-        let replica = &*retries.replica;
-        let queues = topics_of(replica, &lane_name)
-            .into_iter()
-            .flat_map(|topic| retries.queues_of(&lane_name, &topic));
-        let mut lags =
-            queues.map(|queue| Backlog::replicated(replica, &lane_name, &queue.topic, queue.queue_id).lag());
-        let dead_letters = retries.queues_of(&lane_name, &dlq_topic(&lane_name));
-        let has_dead_letters = dead_letters.iter().any(|queue| !retries.unread(queue).is_empty());
-        Ok(has_dead_letters || lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
-    };
-    if state.groups.has(base) && retries.read(has_retries).await? {
-        return refusal(format!(
-            "the lane {name} is still handing its messages and retries back to {base}, so it cannot be \
-             deleted yet. To see the progress, run `raftmq group show {name}`"
-        ));
-    }
-    if state.groups.has(base) && family.is_some() {
-        return refusal(format!(
-            "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
-             messages from before this lane's end: try again when they have caught up"
-        ));
-    }
-    Ok(())
 }

@@ -2,10 +2,9 @@
 
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::put_entry;
-use super::error::MetadataError;
-use super::names::check_group_name;
-use crate::consume::retry_queues::is_retry_queue;
-use crate::error::{Error, LimitReached};
+use crate::error::{Error, LimitReached, MetadataError};
+use crate::names::check_group_name;
+use crate::queue::retry_queues::is_retry_queue;
 use crate::state::{POP_FEATURE_LEVEL, RequestMode};
 
 /// Sets how a consumer group reads a topic.

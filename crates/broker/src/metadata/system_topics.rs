@@ -7,10 +7,10 @@ use raftmq_raft::Purpose;
 
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::dynamic_config::DynamicConfigStore;
-use super::perm::{self, READ_WRITE};
 use super::topics::{AUTO_CREATED_TOPIC_QUEUES_MAX, TopicRegistry};
 use crate::error::Error;
 use crate::replica::Replica;
+use crate::state::perm::{self, READ_WRITE};
 use crate::state::{Topic, TopicCommand, Topics};
 
 /// Creates the system topics, and gives a new broker group its first settings.
@@ -150,19 +150,13 @@ mod tests {
         let config = Arc::new(DynamicConfigStore::new(replica.state().config_overrides.clone(), config));
         let topics = Arc::new(TopicRegistry::new(replica.clone(), config.clone(), &Limits::default()));
         let limits = Limits::default();
-        let committed = replica.state().offsets.clone();
         let lanes = crate::metadata::lanes::LaneChecks {
             replica: replica.clone(),
             subscriptions: Arc::new(crate::clients::ClientRegistry::<crate::tests::NoConnection>::new(
                 &limits,
             )),
-            offsets: Arc::new(crate::consume::offsets::PendingOffsets::new(
-                &limits,
-                replica.watch_role(),
-                committed,
-                config.clone(),
-            )),
-            locks: Arc::new(crate::consume::locks::QueueLockManager::new(replica.clone(), &limits)),
+            readers: Arc::default(),
+            locks: Arc::new(crate::clients::locks::QueueLockManager::new(replica.clone(), &limits)),
         };
         let system_topics = SystemTopics {
             replica: replica.clone(),

@@ -3,10 +3,8 @@
 use raftmq_message::topic::{is_system_topic, validate_topic};
 
 use super::attributes::{AttributeChanges, TOPIC_ATTRIBUTES};
-use super::error::MetadataError;
-use super::perm;
-use crate::error::Error;
-use crate::state::{FilterType, Topic};
+use crate::error::{Error, MetadataError};
+use crate::state::{FilterType, Topic, perm};
 
 /// The highest value of a topic's permission, which has bits for priority, read, write and inherit.
 const PERMISSION_MAX: i32 = 15;

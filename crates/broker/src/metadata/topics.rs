@@ -10,13 +10,13 @@ use tokio::time::{Instant, sleep};
 
 use super::dynamic_config::DynamicConfigStore;
 use super::entries::{add_entry, put_entry};
-use super::perm::{self, READ_WRITE};
 use super::topic_change::TopicChange;
-use crate::consume::retry_queues::queues_for_priorities;
 use crate::error::{Error, LimitReached};
 use crate::leader::{CLIENT_PATIENCE, Entry, Leadership};
 use crate::limits::{Limits, REGISTRATION_BYTES_MAX};
+use crate::queue::retry_queues::queues_for_priorities;
 use crate::replica::Replica;
+use crate::state::perm::{self, READ_WRITE};
 use crate::state::{CHILDREN_FEATURE_LEVEL, PopCommand, Pops, Topic, TopicCommand, Topics};
 
 /// Topics for retries and dead letters are created until there are this many times `max_topics`, because

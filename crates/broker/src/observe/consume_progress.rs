@@ -8,8 +8,8 @@ use raftmq_store::StoreError;
 use crate::clients::{ClientRegistry, Connection};
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{self, Backlog, LiteLag};
-use crate::consume::retry_queues::Pair;
 use crate::queue::queues::QueueLookup;
+use crate::queue::retry_queues::Pair;
 use crate::replica::Replica;
 use crate::state::Topic;
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 
 use crate::consume::owed::{self, Backlog, LiteLag};
-use crate::consume::retry_queues::popped_topic;
+use crate::queue::retry_queues::popped_topic;
 use crate::replica::Replica;
 
 /// One report looks for the oldest unconsumed message in at most this many queues, because each look may read from the disk. The

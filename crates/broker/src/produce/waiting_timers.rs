@@ -14,9 +14,9 @@ use raftmq_message::topic::TIMER_TOPIC;
 use raftmq_store::{Boundary, Store, StoreError, TimerEntry, TimerIndex};
 
 use crate::limits::INDEXED_DELAY_MAX;
-use crate::queue::parcel::{PARCEL_MESSAGES_MAX, Place};
 use crate::queue::reader::QueueReader;
 use crate::queue::reader::store_time;
+use crate::state::parcel::{PARCEL_MESSAGES_MAX, Place};
 use crate::state::{Parcel, Recall, State};
 
 /// A count reads at most this many new blocks, and as many that the delivery has reached.

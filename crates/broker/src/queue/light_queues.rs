@@ -14,12 +14,11 @@ use raftmq_message::topic::has_light_prefix;
 use raftmq_store::{ChildQueue, NO_PARENT, Store};
 
 use crate::error::Error;
-use crate::metadata::names::check_group_name;
-use crate::metadata::perm;
+use crate::names::check_group_name;
 use crate::queue::child_reader::ChildReader;
 use crate::queue::kind::QueueKind;
 use crate::replica::Replica;
-use crate::state::{CHILDREN_FEATURE_LEVEL, SubscriptionGroup, Topic, may_enter_children};
+use crate::state::{CHILDREN_FEATURE_LEVEL, SubscriptionGroup, Topic, may_enter_children, perm};
 
 impl Replica {
     /// Members of earlier releases would drop the offsets in a light queue, so this needs the feature level.

@@ -12,23 +12,25 @@
 //! | [`child_reader`] | the same for a lite topic or a light queue |
 //! | `archived` | the parts of the archive that readers may see |
 //! | `bisect` | binary search over offsets |
-//! | `parcel` | the layout of carried messages |
 //! | [`message_search`] | search for messages by key or tag |
 //! | [`light_queues`] | topics and consumer groups that exist without an entry in a table |
 //! | `retry_names` | the names of retry queues |
+//! | [`filter`] | subscription filters by tag or SQL92 expression |
+//! | [`retry_queues`] | the owners of retry queues |
 
 pub(crate) mod archived;
 pub(crate) mod bisect;
 pub mod child_reader;
 pub mod copies;
 pub mod denied_topics;
+pub mod filter;
 pub mod kind;
 pub mod light_queues;
 pub mod message_search;
-pub(crate) mod parcel;
 pub mod queues;
 pub mod reader;
 pub(crate) mod retry_names;
+pub mod retry_queues;
 pub(crate) mod sources;
 pub(crate) mod stale_offsets;
 

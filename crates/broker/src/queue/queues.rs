@@ -7,7 +7,6 @@ pub use raftmq_archive::read_all;
 use raftmq_message::record::store_timestamp_ms;
 use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 
-use crate::consume::offsets::NewGroupQueue;
 use crate::error::Error;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
@@ -176,4 +175,13 @@ pub fn units_in(queue: QueueReader<'_>, mut offsets: Range<u64>) -> Result<Vec<(
         found.extend((first..offsets.end).zip(units));
     }
     Ok(found)
+}
+
+/// The facts about a queue that `initial_offset` needs to decide where a consumer group without a committed offset starts.
+#[derive(Clone, Copy, Debug)]
+pub struct NewGroupQueue {
+    pub min_offset: u64,
+    pub max_offset: u64,
+    /// The size of the log from the queue's first message to the end, in bytes.
+    pub bytes_behind: u64,
 }

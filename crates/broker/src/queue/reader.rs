@@ -16,10 +16,10 @@ use crate::queue::archived::{ArchiveView, archived_slice, unreadable};
 use crate::queue::bisect::bisect;
 use crate::queue::child_reader::ChildReader;
 use crate::queue::kind::QueueKind;
-pub use crate::queue::parcel::Place;
-use crate::queue::parcel::{self, PARCEL_MESSAGES_MAX};
 use crate::queue::sources::unit_of;
 use crate::replica::Replica;
+pub use crate::state::parcel::Place;
+use crate::state::parcel::{self, PARCEL_MESSAGES_MAX};
 use crate::state::{Parcel, State};
 
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ use raftmq_message::topic::{
 
 /// The queue of a topic that stores the dead letters which were resent into its children. No topic has this many
 /// queues, so no producer writes to it and no consumer of the whole topic reads it.
-pub const RESEND_QUEUE_ID: u32 = 1024;
+pub const RESEND_QUEUE_ID: u32 = crate::limits::QUEUES_PER_TOPIC_MAX;
 /// A spare name has a `%` and eight hexadecimal digits after the group.
 const SPARE_MARK_LEN: usize = 9;
 

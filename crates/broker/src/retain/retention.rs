@@ -50,11 +50,11 @@ use raftmq_raft::{Change, DiskReport, Purpose, Table};
 use raftmq_world::{Clock, Threads};
 use tokio::sync::{Notify, oneshot};
 
+use crate::counters::tasks::{TIME_UNKNOWN, Task, TaskStep};
 use crate::env::BrokerEnv;
 use crate::error::{Error, LimitReached, NotServing};
 use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::{DynamicConfigStore, RetentionSettings};
-use crate::observe::tasks::{TIME_UNKNOWN, Task, TaskStep};
 use crate::produce::transactions::{OpenTransactions, Transactions};
 use crate::produce::waiting_room::WaitingRoom;
 use crate::produce::waiting_timers::WaitingTimers;

@@ -11,7 +11,7 @@ use raftmq_message::{RecordView, hash, timer};
 use raftmq_store::{CommittedRecord, DueTimeFunction, Extractor, KeyFunction, NO_PARENT, TagsCodeFunction};
 
 use crate::limits::INDEXED_DELAY_MAX;
-use crate::queue::parcel;
+use crate::state::parcel;
 
 pub(super) const TAGS_CODE: Extractor<TagsCodeFunction> =
     Extractor { properties: &[names::TAGS, names::TIMER_OUT_MS], extract: tags_code };

@@ -85,6 +85,7 @@ mod offset_commit;
 mod offset_queries;
 mod offset_set;
 mod offsets;
+pub(crate) mod parcel;
 pub mod perm;
 mod pops;
 mod producer_keys;

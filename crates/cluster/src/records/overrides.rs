@@ -5,9 +5,9 @@ use raftmq_api::{
     ChangeGroup, ChangeTopic, CreateGroup, CreateTopic, Request, RequestMode, SetRequestMode, TopicPermission,
 };
 use raftmq_broker::metadata::{
-    AttributeChanges, GroupChange, PermissionChange, RequestModeChange, TopicChange, perm,
+    AttributeChanges, GroupChange, PermissionChange, RequestModeChange, TopicChange,
 };
-use raftmq_broker::state::{Scope, Subject, SubjectKind};
+use raftmq_broker::state::{Scope, Subject, SubjectKind, perm};
 use serde_json::Value;
 
 use super::definitions::{FURTHER_CREATION, Values};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftmq_broker::Error;
 use raftmq_broker::clients::{Client, Connection, ConsumerData};
-use raftmq_broker::metadata::names::check_producer_group;
+use raftmq_broker::names::check_producer_group;
 use raftmq_message::topic::{GROUP_NAME_LEN_MAX, is_retry_queue, is_system_group, validate_topic};
 use raftmq_remoting::body::{HeartbeatData, ProducerData};
 use raftmq_remoting::codes::{request, response};

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use raftmq_broker::Error;
-use raftmq_broker::metadata::{GroupDeletion, RequestModeChange, TopicDeletion};
+use raftmq_broker::metadata::RequestModeChange;
+use raftmq_broker::retain::deletion::{GroupDeletion, TopicDeletion};
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_cluster::records::Recorder;
 

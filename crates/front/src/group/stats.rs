@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use raftmq_broker::observe::traffic::TotalsHistory;
+use raftmq_broker::counters::traffic::TotalsHistory;
 use raftmq_world::Histogram;
 use serde::Serialize;
 

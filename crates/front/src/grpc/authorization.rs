@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use raftmq_access::{Actions, Denial, Need, Principal};
-use raftmq_broker::consume::retry_queues::require_topic;
+use raftmq_broker::queue::retry_queues::require_topic;
 use raftmq_grpc::pb::Code;
 use raftmq_grpc::{Method, Request};
 

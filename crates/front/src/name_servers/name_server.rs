@@ -16,8 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_broker::metadata::perm;
-use raftmq_broker::state::{TableChanges, Topic};
+use raftmq_broker::state::{TableChanges, Topic, perm};
 use raftmq_raft::{Role, RoleState};
 use raftmq_remoting::body::{DataVersion, RegisterBrokerBody};
 use raftmq_remoting::codes::{request, response};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
-use raftmq_broker::consume::retry_queues::{Pair, popped_topic, require_topic};
 use raftmq_broker::queue::light_queues::named_light_queues;
+use raftmq_broker::queue::retry_queues::{Pair, popped_topic, require_topic};
 use raftmq_broker::state::State;
 use raftmq_broker::state::delivery_attributes::{base_need, bases_of_change};
 use raftmq_broker::state::lite_attributes::binding_need;

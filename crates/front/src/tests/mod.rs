@@ -25,8 +25,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use raftmq_broker::metadata::dynamic_config::DynamicConfig;
-use raftmq_broker::metadata::{GroupDeletion, TopicDeletion};
 use raftmq_broker::produce::delay::DelayLevels;
+use raftmq_broker::retain::deletion::{GroupDeletion, TopicDeletion};
 use raftmq_broker::state::{DedupWindow, FEATURE_LEVEL, State, Views};
 use raftmq_store::OpenFiles;
 use raftmq_testkit::{FakeServer, Reply, endpoint, free_address, group_config};

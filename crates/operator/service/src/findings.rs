@@ -9,7 +9,7 @@ use raftmq_api::language::NameKind;
 use raftmq_api::text::{counted, format_number, format_rate, name_of};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
-use raftmq_broker::observe::tasks::Stall;
+use raftmq_broker::counters::tasks::Stall;
 use raftmq_broker::retain::retention::{PAUSED_HOLD, is_routine_hold};
 use raftmq_cluster::IgnoredSetting;
 use raftmq_cluster::call::MemberReport;

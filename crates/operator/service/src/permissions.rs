@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use raftmq_access::{AccessControl, Action, Actions, Denial, Need, Principal, Role};
 use raftmq_api::text::name_of;
 use raftmq_api::{Message, Permission, Request, UserRole};
-use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, require_topic};
 use raftmq_broker::metadata::GroupChange;
+use raftmq_broker::queue::retry_queues::{Pair, is_retry_queue, require_topic};
 use raftmq_broker::state::delivery_attributes::{
     LANE_ENDED, LANE_IDLE_MS, LANE_RULE, base_need, bases_of_change,
 };

@@ -12,8 +12,8 @@ use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
 
 use crate::clients::{SubscriptionLookup, Subscriptions};
-use crate::consume::filter::Filter;
 use crate::consume::filter_cache::FilterCache;
+use crate::queue::filter::Filter;
 use crate::state::{Family, State};
 
 /// All lists are built anew after this time, which frees those that nobody uses any more.

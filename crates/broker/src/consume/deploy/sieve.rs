@@ -10,7 +10,7 @@ use raftmq_message::properties::names;
 
 use super::rivals::{Presence, Rival};
 use crate::clients::Subscriptions;
-use crate::consume::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
+use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
 use crate::state::{Family, State};
 

@@ -5,12 +5,9 @@
 //! |---|---|
 //! | `service` | moves a group's offsets |
 //! | `subscribing` | changes the subscriptions of a client |
-//! | `cleaner` | the leader's task that removes idle lite topics, and the subscriptions of absent clients |
 
-mod cleaner;
 mod service;
 mod subscribing;
 
-pub(crate) use cleaner::{LiteCleaner, remove_children};
 pub use service::{ChildPosition, LiteService};
 pub use subscribing::{Eviction, SubscriptionChange};

@@ -63,12 +63,12 @@ impl ChildPosition {
 
 /// The operations on lite topics, other than sends and pops. Only the leader executes them.
 pub struct LiteService {
-    pub(super) replica: Arc<Replica>,
-    pub(super) dynamic_config: Arc<DynamicConfigStore>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) retries: Arc<Retries>,
     pub(super) pops: Arc<PopService>,
     /// The time since which each of these subscribers has neither been in its group nor subscribed.
-    pub(super) absent_since: Mutex<HashMap<Arc<Subscriber>, Instant>>,
+    pub(crate) absent_since: Mutex<HashMap<Arc<Subscriber>, Instant>>,
     /// The time at which a subscription has moved its consumer group, by the hash of the request.
     pub(super) recent_moves: Mutex<RecentMap<u64, Instant, RECENT_MOVES_MAX>>,
     /// The subscriptions of an exclusive group change one request at a time, and so do those of a client that name a position.
@@ -218,14 +218,14 @@ impl LiteService {
 
     /// Loads what `read` needs from the archive. A later run under a lock then finds it in memory, and it reports
     /// whatever has failed here.
-    pub(super) async fn load_archived<T>(&self, read: impl FnOnce(&Replica) -> T + Clone + Send + 'static) {
+    pub(crate) async fn load_archived<T>(&self, read: impl FnOnce(&Replica) -> T + Clone + Send + 'static) {
         if self.replica.archive().child_indexes(0..self.replica.store().expired_end()).is_some() {
             let _ = self.replica.read(move |replica| drop(read(replica))).await;
         }
     }
 
     /// Runs `read` on a thread that may block.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Replica) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Error> {

@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::retries::Retries;
-use crate::consume::retry_queues::is_shared;
+use crate::counters::tasks::TaskStep;
 use crate::error::Error;
 use crate::leader::Leadership;
-use crate::observe::tasks::TaskStep;
 use crate::queue::retry_names::{Pair, possible_pairs};
+use crate::queue::retry_queues::is_shared;
 use crate::state::PopQueue;
 
 /// One step reads at most this many messages of a queue.

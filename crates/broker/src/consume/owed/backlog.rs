@@ -10,9 +10,9 @@ use raftmq_message::topic::retry_topic;
 use raftmq_store::{ConsumeQueue, Unit};
 
 use super::children::is_bound;
-use crate::consume::retry_queues::{addressee, is_retry_queue_of, is_shared};
 use crate::queue::kind::QueueKind;
 use crate::queue::reader::{QueueReader, record_at};
+use crate::queue::retry_queues::{addressee, is_retry_queue_of, is_shared};
 use crate::replica::Replica;
 use crate::state::{OffsetSet, QueueLeases};
 

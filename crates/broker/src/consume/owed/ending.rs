@@ -9,11 +9,11 @@ use raftmq_raft::{Change, Purpose};
 
 use super::backlog::Backlog;
 use super::retries::{Destination, Retries, consumed_topic};
-use crate::consume::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::consume::skips::{SPANS_MAX, spans_of, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, Named, NamedCommand, OffsetCommand, OffsetCommit,
     Offsets, PopCommand, PopQueue, Pops, RetryCutoff, RetryCutoffs, SkipCause,

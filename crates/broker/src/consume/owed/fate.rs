@@ -12,7 +12,6 @@ use raftmq_store::{IndexFiles, LogSlice, StoreError};
 use super::backlog::Backlog;
 use super::children::{ChildBacklog, is_bound, is_owed};
 use super::light::light_backlog;
-use crate::consume::retry_queues::{Pair, RESEND_QUEUE_ID, addressee, popped_topic};
 use crate::produce::delay::waiting::still_waits;
 use crate::produce::send::{origin_message_id, origin_topic};
 use crate::queue::child_reader::ChildReader;
@@ -21,6 +20,7 @@ use crate::queue::light_queues::{light_queue, light_queues_of};
 use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{Pair, RESEND_QUEUE_ID, addressee, popped_topic};
 use crate::replica::Replica;
 use crate::state::{LeaseTerms, PopQueue, State, child_flags, may_enter_children};
 

@@ -10,10 +10,10 @@ use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 use super::backlog::topics_of;
 use super::redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery};
 use super::retries::{Retries, consumed_topic};
-use crate::consume::retry_queues::{addressee, is_retry_queue_of};
 use crate::error::Error;
 use crate::leader::{CopyLock, Leadership};
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{addressee, is_retry_queue_of};
 use crate::replica::Replica;
 use crate::state::PopQueue;
 

@@ -5,7 +5,7 @@ use raftmq_message::topic::SCHEDULE_TOPIC;
 use raftmq_store::IndexFiles;
 
 use super::fate::{CopySearch, places_of};
-use crate::consume::filter::Filter;
+use crate::queue::filter::Filter;
 use crate::replica::Replica;
 use crate::state::{FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCause};
 

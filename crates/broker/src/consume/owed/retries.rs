@@ -11,7 +11,6 @@ use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 
 use crate::consume::offsets::PendingOffsets;
-use crate::consume::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::LEASE_END_BYTES_MAX;
@@ -20,6 +19,7 @@ use crate::produce::send::{FailedDelivery, SendEncoder};
 use crate::queue::kind::QueueKind;
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
 use crate::replica::Replica;
 use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
 

@@ -11,11 +11,11 @@ use raftmq_raft::Change;
 use tokio::time::{Instant, sleep};
 
 use super::retries::{Destination, Retries};
-use crate::consume::readers::{GroupReads, Protocol};
-use crate::consume::retry_queues::Pair;
+use crate::clients::readers::{GroupReads, Protocol};
+use crate::counters::tasks::Task;
 use crate::error::Error;
 use crate::leader::{Entry, LeaderTask, Leadership, MessageEntry};
-use crate::observe::tasks::Task;
+use crate::queue::retry_queues::Pair;
 use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops};
 
 const ROUTING_INTERVAL: Duration = Duration::from_secs(1);

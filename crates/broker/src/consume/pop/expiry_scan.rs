@@ -11,9 +11,9 @@ use raftmq_world::Mutation;
 use super::confirmations::Confirmations;
 use super::request::FREE_INTERRUPTIONS_MAX;
 use crate::consume::owed::Retries;
-use crate::consume::retry_queues::{Pair, popped_topic};
 use crate::produce::send::{FailedDelivery, MessageCopy};
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{Pair, popped_topic};
 use crate::replica::Replica;
 use crate::state::{LeaseTerms, PopQueue, QueueLeases, SubscriptionGroup};
 

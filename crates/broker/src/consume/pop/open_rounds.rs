@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::plan::Planned;
 use super::waiting::{Subscription, Waiter};
+use crate::counters::tasks::{Task, TaskMonitor, TaskStep};
 use crate::error::Error;
 use crate::leader::{PendingWrite, WriteOutcome};
-use crate::observe::tasks::{Task, TaskMonitor, TaskStep};
 use crate::state::PopQueue;
 
 /// This many rounds may be open while commits are slow. Otherwise only one is, because fewer and larger entries save

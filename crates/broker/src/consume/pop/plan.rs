@@ -18,19 +18,19 @@ use super::queue_order::{QueueOrder, Source, follows_priorities};
 use super::ready_children::ReadyChildren;
 use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
 use super::waiting::Subscription;
+use crate::clients::locks::QueueLockManager;
 use crate::consume::deploy::{Gate, Judge, Reading, Sieve, Verdict};
-use crate::consume::filter::Filter;
-use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::{PendingOffsets, initial_offset};
 use crate::consume::pull::{ColdRead, PullStatus, QueueSearch, Reach, ScanResult, find, readable_topic};
-use crate::consume::retry_queues::{Pair, retry_queue_count};
 use crate::error::{ChildError, Error, LimitReached};
 use crate::limits::{
     IN_FLIGHT_MESSAGES_MAX, IN_FLIGHT_PER_QUEUE_MAX, POP_MESSAGES_MAX, PULL_BYTES_MAX, PULL_COST_MAX,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::send::FailedDelivery;
+use crate::queue::filter::Filter;
 use crate::queue::queues::QueueLookup;
+use crate::queue::retry_queues::{Pair, retry_queue_count};
 use crate::queue::sources::Obstacle;
 use crate::replica::Replica;
 use crate::state::{

@@ -5,8 +5,8 @@ use std::time::Duration;
 use raftmq_message::RecordView;
 use raftmq_store::LogSlice;
 
-use crate::consume::filter::Filter;
 use crate::queue::denied_topics::DeniedTopics;
+use crate::queue::filter::Filter;
 
 /// This many interrupted deliveries in a row use up no attempt. A consumer then gets such messages one at a
 /// time, so that the next interruption is charged to the one that has caused it.

@@ -19,10 +19,10 @@ use super::parts::RoundParts;
 use super::plan::{ColdSearch, ROUND_COST_MAX, RoundPlan, SubscriptionPlan};
 use super::request::Receive;
 use super::waiting::{OVERTAKING_MAX, Receivers, Subscription, Waiter, Waiting};
-use crate::consume::retry_queues::is_retry_queue;
 use crate::error::{Error, LimitReached, NotServing};
 use crate::leader::{Entry, Leadership, LeaseLock, RoundLock, WriteOutcome};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, RECEIVES_PER_LINE_MAX};
+use crate::queue::retry_queues::is_retry_queue;
 use crate::state::{Deferred, LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.

@@ -19,14 +19,13 @@ use super::queue_order::{QueueOrder, Source, follows_priorities};
 use super::request::{Popped, Receive};
 use super::rounds::Rounds;
 use super::waiting::{Scope, Subscription, Waiter};
+use crate::clients::locks::QueueLockManager;
 use crate::consume::deploy::{Gate, Sieve};
-use crate::consume::filter::Filter;
-use crate::consume::locks::QueueLockManager;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
 use crate::consume::pull::{ColdReader, QueueSearch, Reach, find, readable_topic};
-use crate::consume::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
 use crate::consume::skips::{spans_of, step_command};
+use crate::counters::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::env::BrokerEnv;
 use crate::error::{Error, NotServing};
 use crate::leader::{CLIENT_PATIENCE, Entry, LeaderTask, Leadership, in_time};
@@ -35,10 +34,11 @@ use crate::limits::{
     PULL_DISK_THREADS_MAX, RECEIPTS_PER_COMMAND_MAX,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::produce::group_clock::GroupClock;
 use crate::queue::denied_topics::DeniedTopics;
+use crate::queue::filter::Filter;
 use crate::queue::queues::QueueLookup;
+use crate::queue::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
 use crate::replica::Replica;
 use crate::state::{
     LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, ReadingStep, Receipt, SkipCause,

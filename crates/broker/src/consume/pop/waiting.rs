@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use super::queue_order::Source;
 use super::ready_children::ReadyChildren;
 use super::request::{Popped, Receive};
-use crate::consume::retry_queues::{popped_topic, popping_owners};
 use crate::error::Error;
 use crate::queue::kind::QueueKind;
+use crate::queue::retry_queues::{popped_topic, popping_owners};
 use crate::replica::Replica;
 use crate::state::{PopQueue, State, Subscriber};
 

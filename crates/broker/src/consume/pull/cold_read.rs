@@ -8,10 +8,10 @@ use tokio::sync::Semaphore;
 
 use super::scan::{QueueSearch, Reach, find};
 use crate::consume::deploy::Sieve;
-use crate::consume::filter::Filter;
 use crate::error::{Error, NotServing};
 use crate::limits::ARCHIVE_PULL_WAIT_MAX;
 use crate::queue::denied_topics::DeniedTopics;
+use crate::queue::filter::Filter;
 use crate::replica::Replica;
 use crate::state::NEVER;
 

@@ -116,8 +116,8 @@ fn wait_in_queue(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consume::filter::Filter;
     use crate::queue::denied_topics::DeniedTopics;
+    use crate::queue::filter::Filter;
 
     const MS: Duration = Duration::from_millis(1);
 

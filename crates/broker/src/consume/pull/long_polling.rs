@@ -32,6 +32,8 @@ use super::request::{PullRequest, PullResult, PullValidator, ValidPull};
 use super::scan::{PullAction, PullStatus, QueueSearch, Reach, ScanResult, find};
 use crate::consume::deploy::Gate;
 use crate::consume::offsets::PendingOffsets;
+use crate::counters::tasks::Task;
+use crate::counters::traffic::Traffic;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::{
@@ -39,8 +41,6 @@ use crate::limits::{
     PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_PAUSE_MAX,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::observe::tasks::Task;
-use crate::observe::traffic::Traffic;
 use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
 use crate::queue::stale_offsets::GroupPlace;
@@ -145,7 +145,7 @@ impl PullService {
     }
 
     /// Answers or holds a pull. Also returns the estimated CPU cost of the search in units of about 4 ns, as counted by
-    /// [`Filter::matches`](crate::consume::filter::Filter::matches). `waiter` creates the responder, and is called only if the pull is
+    /// [`Filter::matches`](crate::queue::filter::Filter::matches). `waiter` creates the responder, and is called only if the pull is
     /// held. `before_waiting` is called before this function awaits anything.
     ///
     /// # Errors

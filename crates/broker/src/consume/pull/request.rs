@@ -13,15 +13,14 @@ use raftmq_store::LogSlice;
 use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult};
 use crate::clients::Audience;
 use crate::consume::deploy::{Gate, Reading, Sieve};
-use crate::consume::filter::{Filter, FilterError};
-use crate::error::{ChildError, Error};
+use crate::counters::traffic::{Traffic, TrafficCounts, TrafficKind};
+use crate::error::{ChildError, Error, FilterError};
 use crate::limits::PULL_BYTES_MAX;
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::metadata::perm;
-use crate::observe::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::queue::denied_topics::DeniedTopics;
+use crate::queue::filter::Filter;
 use crate::replica::{ReadRole, Replica};
-use crate::state::{NEVER, SubscriptionGroup, Topic};
+use crate::state::{NEVER, SubscriptionGroup, Topic, perm};
 
 /// A pull request.
 #[derive(Clone, Debug)]

@@ -6,11 +6,11 @@ use std::time::Duration;
 use raftmq_store::{LogSlice, Store};
 
 use crate::consume::deploy::{Judge, Sieve, Verdict};
-use crate::consume::filter::Filter;
 use crate::limits::{PULL_COST_MAX, PULL_PAUSE_MAX};
 use crate::queue::archived::{ArchiveView, archived_slice};
 use crate::queue::child_reader::ChildReader;
 use crate::queue::denied_topics::{DeniedTopics, TopicCheck};
+use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::is_retry_queue;
 use crate::queue::sources::{

@@ -11,13 +11,13 @@ use raftmq_raft::{Change, Purpose};
 use super::parts::StewardParts;
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::deploy::takes_retry;
-use crate::consume::filter::Filter;
 use crate::consume::owed::{
     Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, may_go_to_relative, origin_of,
 };
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::origin_topic;
+use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{Pair, is_retry_queue, is_retry_queue_of};
 use crate::replica::Replica;

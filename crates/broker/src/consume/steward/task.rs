@@ -11,9 +11,9 @@ use super::release::Releases;
 use super::watch::Watch;
 use crate::clients::Connection;
 use crate::consume::broadcasters::Roster;
+use crate::counters::tasks::Task;
 use crate::error::Error;
 use crate::leader::{LeaderTask, Leadership};
-use crate::observe::tasks::Task;
 use crate::state::DEPLOYMENT_FEATURE_LEVEL;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);

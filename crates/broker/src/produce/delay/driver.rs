@@ -20,9 +20,9 @@ use super::redelivery::Redelivery;
 use super::schedule::{
     Delivery, DeliveryAction, DeliveryLimit, DeliverySchedule, StoreSource, WaitCondition,
 };
+use crate::counters::tasks::{TIME_UNKNOWN, Task};
 use crate::leader::{Entry, Leadership, MessageEntry, NotStored, WriteOutcome};
 use crate::limits::DELAYED_DELIVERY_MESSAGES_MAX;
-use crate::observe::tasks::{TIME_UNKNOWN, Task};
 use crate::produce::group_clock::{ClockReading, GroupClock};
 use crate::produce::waiting_timers::WaitingTimers;
 use crate::replica::Replica;

@@ -10,7 +10,7 @@ use raftmq_store::{StoreError, TimerEntry, Unit};
 
 use super::redelivery::Redelivery;
 use super::schedule::{DelayedMessageSource, Delivery, DeliveryLimit};
-use crate::queue::parcel::Place;
+use crate::state::parcel::Place;
 
 /// The timer index groups messages by due time into slots of this length (one minute).
 const TIMER_SLOT_MS: i64 = 60_000;

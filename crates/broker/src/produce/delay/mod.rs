@@ -38,11 +38,11 @@ use raftmq_world::in_current_scope;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use crate::counters::tasks::Task;
 use crate::env::BrokerEnv;
 use crate::error::Error;
 use crate::leader::{LeaderTask, Leadership};
 use crate::limits::DELAY_PROGRESS_BYTES_MAX;
-use crate::observe::tasks::Task;
 use crate::produce::group_clock::GroupClock;
 use crate::produce::waiting_timers::WaitingTimers;
 use crate::replica::Replica;

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use crate::consume::retry_queues::is_for_pops_only;
 use crate::produce::waiting_timers::WaitingTimers;
 use crate::queue::reader::{Place, QueueReader};
+use crate::queue::retry_queues::is_for_pops_only;
 use crate::state::{DelayProgress, Recall, State};
 use bytes::BytesMut;
 use raftmq_message::RecordView;

@@ -8,10 +8,10 @@ use raftmq_message::{RecordParts, RecordView};
 use super::records::{RecordBuffer, SendSettings};
 use super::redirect::Redirect;
 use super::send_back::{append_copy, dead_letter_redirect, properties_with_origin};
-use crate::consume::retry_queues::Pair;
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
 use crate::queue::light_queues::light_queues_of;
+use crate::queue::retry_queues::Pair;
 use crate::replica::Replica;
 use crate::state::CHILDREN_FEATURE_LEVEL;
 

@@ -29,9 +29,8 @@ use super::records::{
 };
 use crate::error::Error;
 use crate::metadata::dynamic_config::DynamicConfig;
-use crate::metadata::perm;
 use crate::queue::kind::QueueKind;
-use crate::state::{ProducerKeys, State, Topic};
+use crate::state::{ProducerKeys, State, Topic, perm};
 use encoder::MessageEncoder;
 
 pub use encoder::SendRequest;

@@ -43,7 +43,7 @@ use raftmq_message::properties::names;
 use raftmq_message::topic::retry_topic;
 use raftmq_store::IndexFiles;
 
-use crate::consume::locks::QueueLockManager;
+use crate::clients::locks::QueueLockManager;
 use crate::error::{Error, NotServing};
 use crate::produce::group_clock::GroupClock;
 use crate::replica::Replica;

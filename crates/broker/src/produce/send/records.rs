@@ -10,10 +10,10 @@ use raftmq_message::properties::{self, names};
 use raftmq_message::{BuildError, RecordParts};
 use raftmq_world::Clock;
 
+use crate::counters::traffic::Traffic;
 use crate::env::BrokerEnv;
 use crate::error::Error;
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::observe::traffic::Traffic;
 use crate::produce::group_clock::GroupClock;
 use crate::produce::transactions::HalfMessageLimit;
 use crate::produce::waiting_room::WaitingRoom;

@@ -18,14 +18,13 @@ use super::records::{
     EncodedSend, MissingTarget, RecordBuffer, SendError, SendSettings, append_record, check_entry_size,
 };
 use super::redirect::{self, Redirect};
+use crate::counters::traffic::{TrafficCounts, TrafficKind};
 use crate::error::Error;
 use crate::limits::COPY_GROWTH_BYTES_MAX;
-use crate::metadata::perm;
-use crate::observe::traffic::{TrafficCounts, TrafficKind};
 use crate::queue::copies::copied_parts;
 use crate::queue::reader::record_at;
 use crate::replica::Replica;
-use crate::state::{State, SubscriptionGroup, child_flags, may_enter_children};
+use crate::state::{State, SubscriptionGroup, child_flags, may_enter_children, perm};
 
 /// Delay level of a message's first retry, 10 s by default. Each further redelivery adds one level.
 const FIRST_RETRY_LEVEL: i32 = 3;

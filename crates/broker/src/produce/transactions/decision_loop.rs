@@ -20,10 +20,10 @@ use super::op_message::{OpKind, Outcome};
 use super::plan::{EntryLimit, TransactionPlan, UNREADABLE_RETRY_DELAY};
 use super::replay::TransactionState;
 use super::service::{TransactionCounts, Transactions};
+use crate::counters::tasks::Task;
 use crate::error::{Error, LimitReached};
 use crate::leader::{Entry, Leadership, MessageEntry, NotStored, WriteOutcome};
 use crate::limits::{MESSAGE_VISIBILITY_WAIT_MAX, TRANSACTIONS_PER_ENTRY};
-use crate::observe::tasks::Task;
 use crate::produce::group_clock::ClockReading;
 use crate::replica::Replica;
 

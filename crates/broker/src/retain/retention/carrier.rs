@@ -17,8 +17,8 @@ use super::pending::{PendingQueue, PendingRun};
 use crate::error::{Error, NotServing};
 use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::SUBMIT_BATCH_BYTES;
-use crate::queue::parcel::{self, PLACE_BYTES, Place};
 use crate::replica::Replica;
+use crate::state::parcel::{self, PLACE_BYTES, Place};
 use crate::state::{Carried, CarryCommand, Parcel, Recall};
 
 /// The record, the command and the frame of a parcel add at most this many bytes to its messages.

@@ -12,9 +12,9 @@ use raftmq_store::StoreError;
 use super::needed_messages::physical_offset_of;
 use crate::produce::transactions::OpenTransactions;
 use crate::produce::waiting_timers::{is_waiting, recall_of};
-use crate::queue::parcel::{PARCEL_MESSAGES_MAX, Place};
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
+use crate::state::parcel::{PARCEL_MESSAGES_MAX, Place};
 use crate::state::{Parcel, QueueName, Recall};
 
 /// Tells which messages of a queue are pending.

@@ -8,9 +8,9 @@ use raftmq_message::topic::{dlq_topic, retry_topic};
 
 use super::full_disks::FullDisk;
 use crate::consume::owed::{self, Backlog};
-use crate::consume::retry_queues::Pair;
 use crate::produce::transactions::OpenTransactions;
 use crate::queue::kind::QueueKind;
+use crate::queue::retry_queues::Pair;
 use crate::replica::Replica;
 use crate::retain::claims::{Claim, Rules};
 use crate::state::Topic;

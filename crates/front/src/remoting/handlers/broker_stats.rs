@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftmq_broker::observe::traffic::{RecentCounts, TrafficCounts, TrafficKind, WindowCounts};
+use raftmq_broker::counters::traffic::{RecentCounts, TrafficCounts, TrafficKind, WindowCounts};
 use raftmq_remoting::Command;
 use raftmq_remoting::body::{
     BrokerStatsData, BrokerStatsItem, QueueMap, TopicList, TopicOffset, TopicStatsTable,

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_broker::metadata::{AttributeChanges, GroupChange, GroupDeletion};
+use raftmq_broker::metadata::{AttributeChanges, GroupChange};
+use raftmq_broker::retain::deletion::GroupDeletion;
 use raftmq_broker::state::{GroupSubscription, RetryPolicy, SubjectKind, SubscriptionGroup};
 use raftmq_remoting::body::{
     CustomizedRetryPolicy, DataVersion, ExponentialRetryPolicy, GroupDeletionList, GroupRetryPolicy,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use raftmq_broker::clients::Connection;
 use raftmq_broker::consume::owed::LiteLag;
-use raftmq_broker::consume::retry_queues::is_retry_queue_of;
-use raftmq_broker::observe::traffic::TrafficKind;
+use raftmq_broker::counters::traffic::TrafficKind;
+use raftmq_broker::queue::retry_queues::is_retry_queue_of;
 use raftmq_broker::state::Topic;
 use raftmq_message::child::is_light_queue;
 use raftmq_remoting::Command;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use raftmq_broker::consume::filter::is_tag_type;
+use raftmq_broker::queue::filter::is_tag_type;
 use raftmq_remoting::body::{CheckClientRequest, ConsumerIdList, SubscriptionData};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::{ConsumerGroupHeader, HeartbeatResponse, UnregisterClientHeader};

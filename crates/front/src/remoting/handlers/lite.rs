@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use raftmq_broker::Error;
-use raftmq_broker::consume::filter::Filter;
 use raftmq_broker::consume::lite::{ChildPosition, SubscriptionChange};
 use raftmq_broker::consume::pop::{Popped, Receive, StartAt};
 use raftmq_broker::limits::CLIENT_ID_LEN_MAX;
 use raftmq_broker::queue::denied_topics::DeniedTopics;
+use raftmq_broker::queue::filter::Filter;
 use raftmq_broker::state::{Subscriber, attempt_number};
 use raftmq_remoting::body::{LiteSubscriptionData, LiteSubscriptionRequest, OffsetOption};
 use raftmq_remoting::codes::response;

@@ -1,6 +1,6 @@
 //! Handles requests to lock and unlock queues, which orderly consumers use to get exclusive access to a queue.
 
-use raftmq_broker::consume::locks::{LockHolder, TopicQueue, check_lock_request};
+use raftmq_broker::clients::locks::{LockHolder, TopicQueue, check_lock_request};
 use raftmq_remoting::body::{LockBatchRequest, LockBatchResponse, MessageQueue};
 use raftmq_remoting::{Command, fastjson};
 use raftmq_world::hash::HashSet;

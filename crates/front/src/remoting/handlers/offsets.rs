@@ -19,7 +19,7 @@ use crate::remoting::handlers::rewinds::{DoubtedPosition, is_of_first_deliveries
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
 use raftmq_broker::consume::owed::is_bound;
-use raftmq_broker::metadata::names::check_group_name;
+use raftmq_broker::names::check_group_name;
 use raftmq_broker::queue::reader::QueueReader;
 
 /// No connection has this id.

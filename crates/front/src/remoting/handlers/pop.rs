@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_broker::consume::pop::{Popped, PoppedBatch, Receive, StartAt};
-use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue, popped_topic};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
+use raftmq_broker::queue::retry_queues::{Pair, is_retry_queue, popped_topic};
 use raftmq_broker::state::{PopQueue, Receipt, attempt_number};
 use raftmq_broker::{Error, LimitReached};
 use raftmq_message::migration::WAITING_FIELD;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftmq_broker::metadata::{AttributeChanges, PermissionChange, TopicChange, TopicDeletion};
+use raftmq_broker::metadata::{AttributeChanges, PermissionChange, TopicChange};
+use raftmq_broker::retain::deletion::TopicDeletion;
 use raftmq_broker::state::{FilterType, SubjectKind};
 use raftmq_remoting::body::{StaticTopicMapping, TopicConfig, TopicConfigList, TopicFilterType, TopicList};
 use raftmq_remoting::codes::response;

@@ -270,7 +270,7 @@ async fn orderly_consumer_waits_for_the_end_of_the_lanes_and_a_broadcaster_ignor
     assert_eq!(RecordIter::new(&cache.call_ok(pull("T", 1, 0, "*")).await.body).count(), 1);
 
     let locks = f.broker.context.broker.locks();
-    let holder = raftmq_broker::consume::locks::LockHolder { group: "G", client_id: "orderly" };
+    let holder = raftmq_broker::clients::locks::LockHolder { group: "G", client_id: "orderly" };
     let queues = vec![("T".to_owned(), 0)];
     assert!(locks.lock(holder, queues.clone()).await.unwrap_err().to_string().contains("the lane L"));
     assert!(locks.waits_for_lanes("G"));

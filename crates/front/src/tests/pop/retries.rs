@@ -118,7 +118,7 @@ async fn retries_of_both_kinds_end_with_the_backlog_and_with_the_group() {
             client.call_ok(request).await;
         }
         f.wait_until(|f| (lag(f, "G"), [0, 1, 2].map(|at| fate(f, at))) == (2, [Fate::Retrying; 3])).await;
-        let pair = raftmq_broker::consume::retry_queues::Pair { group: "G", topic: "T" };
+        let pair = raftmq_broker::queue::retry_queues::Pair { group: "G", topic: "T" };
         assert_eq!(f.broker.context.broker.count_sent_back(pair).unwrap(), 2);
         client.call_ok(end).await;
         client
@@ -150,7 +150,7 @@ async fn messages_that_wait_behind_a_failed_one_keep_their_attempts() {
 async fn consumer_that_pulls_neither_shares_an_orderly_queue_nor_undoes_acknowledgements() {
     let (f, mut client) = start_with(&["a"]).await;
     let locks = f.broker.context.broker.locks();
-    let holder = raftmq_broker::consume::locks::LockHolder { group: "G", client_id: "puller" };
+    let holder = raftmq_broker::clients::locks::LockHolder { group: "G", client_id: "puller" };
     locks.lock(holder, vec![("T".into(), 0)]).await.unwrap();
     assert!(client.has_nothing_to_pop(true).await);
     f.wait_until(|f| f.state.offsets.get("G", "T", 0).is_some()).await;

@@ -181,7 +181,7 @@ fn every_counted_noun_is_translated() {
 
 #[test]
 fn every_task_of_a_broker_is_translated() {
-    let source = include_str!("../../../../broker/src/observe/tasks.rs");
+    let source = include_str!("../../../../broker/src/counters/tasks.rs");
     let table = source.split("fn describe").nth(1).unwrap().split("fn remedy").next().unwrap();
     let tasks = || table.split("(\"").skip(1).map(|rest| rest.split('"').next().unwrap().to_owned());
     assert_eq!(missing_names(NameKind::StallEffect, tasks()), Names::new());

@@ -3,7 +3,7 @@
 use raftmq_broker::clients::MessageModel;
 pub(super) use raftmq_broker::consume::owed::Backlog;
 use raftmq_broker::consume::owed::is_bound;
-use raftmq_broker::consume::retry_queues::{Pair, retry_queue_count};
+use raftmq_broker::queue::retry_queues::{Pair, retry_queue_count};
 use raftmq_broker::state::Topic;
 
 use super::local::LocalMember;

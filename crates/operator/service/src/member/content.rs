@@ -2,8 +2,8 @@
 
 use raftmq_api::text::shortened;
 use raftmq_api::{Body, Content, GetMessage};
-use raftmq_broker::consume::retry_queues::is_retry_queue;
 use raftmq_broker::queue::reader::record_at;
+use raftmq_broker::queue::retry_queues::is_retry_queue;
 use raftmq_message::RecordView;
 use raftmq_message::properties::{names, split_keys};
 

@@ -9,10 +9,12 @@ use raftmq_api::*;
 use raftmq_broker::Error;
 use raftmq_broker::archive::without_waiting;
 use raftmq_broker::consume::owed::{LiteLag, is_bound};
-use raftmq_broker::metadata::{AttributeError, GroupChange, GroupDeletion, MetadataError, perm};
-use raftmq_broker::observe::traffic::TrafficKind;
+use raftmq_broker::counters::traffic::TrafficKind;
+use raftmq_broker::error::{AttributeError, MetadataError};
+use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::reader::QueueReader;
-use raftmq_broker::state::{SubscriptionGroup, short_id};
+use raftmq_broker::retain::deletion::GroupDeletion;
+use raftmq_broker::state::{SubscriptionGroup, perm, short_id};
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{dlq_topic, is_retry_queue};
 

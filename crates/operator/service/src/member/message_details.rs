@@ -2,8 +2,8 @@
 
 use raftmq_api::*;
 use raftmq_broker::consume::owed::{Fate, Passage, is_bound, light_readers, lite_place};
-use raftmq_broker::consume::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
 use raftmq_broker::queue::QueueKind;
+use raftmq_broker::queue::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
 use raftmq_broker::state::SkipCause;
 use raftmq_message::RecordView;
 

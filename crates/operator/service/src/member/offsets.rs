@@ -5,9 +5,9 @@ use raftmq_api::*;
 use raftmq_broker::consume::lite::ChildPosition;
 use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs, is_bound, light_backlog};
 use raftmq_broker::consume::resets::{OffsetTarget, QueueMove};
-use raftmq_broker::consume::retry_queues::{Pair, is_retry_queue};
 use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::queues::read_all;
+use raftmq_broker::queue::retry_queues::{Pair, is_retry_queue};
 use raftmq_broker::state::{Incident, PopQueue};
 use raftmq_store::StoreError;
 

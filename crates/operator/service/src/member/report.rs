@@ -1,7 +1,7 @@
 //! The state of one member, now and as samples for its history.
 
 use raftmq_api::*;
-use raftmq_broker::observe::traffic::TrafficKind;
+use raftmq_broker::counters::traffic::TrafficKind;
 use raftmq_cluster::call::MemberReport;
 use raftmq_raft::{DesiredRole, GroupStatus, MemberStatus, Role};
 

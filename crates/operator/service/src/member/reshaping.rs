@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_api::Problem;
-use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange, perm};
+use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange};
 use raftmq_broker::queue::QueueKind;
-use raftmq_broker::state::{Barrier, BroadcasterKey, Era, Reshaping, Spread, Stage, Topic};
+use raftmq_broker::state::{Barrier, BroadcasterKey, Era, Reshaping, Spread, Stage, Topic, perm};
 use raftmq_cluster::call::{AddedQueues, EraQuery, Laggard, TopicShape};
 use tokio::time::sleep;
 

@@ -2,10 +2,12 @@
 
 use raftmq_api::text::quoted;
 use raftmq_api::*;
-use raftmq_broker::metadata::{PermissionChange, TopicChange, TopicDeletion, perm};
-use raftmq_broker::observe::traffic::TrafficKind;
+use raftmq_broker::counters::traffic::TrafficKind;
+use raftmq_broker::metadata::{PermissionChange, TopicChange};
 use raftmq_broker::queue::reader::QueueReader;
+use raftmq_broker::retain::deletion::TopicDeletion;
 use raftmq_broker::state;
+use raftmq_broker::state::perm;
 use raftmq_message::topic::{is_dead_letter_queue, is_retry_or_dead_letter_queue};
 
 use super::backlog::Backlog;

@@ -14,7 +14,7 @@ use super::property_scan::PropertyScan;
 use crate::error::Error;
 use crate::limits::BATCH_MESSAGES_MAX;
 use crate::metadata::dynamic_config::DynamicConfig;
-use crate::metadata::names::check_producer_group;
+use crate::names::check_producer_group;
 use crate::produce::send::records::{RecordBuffer, SendSettings, append_record, illegal_message};
 use crate::produce::send::redirect::{self, Redirect};
 use crate::queue::kind::QueueKind;

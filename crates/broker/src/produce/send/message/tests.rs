@@ -9,10 +9,10 @@ use raftmq_raft::Table as _;
 use raftmq_world::{Clock, World};
 
 use super::*;
+use crate::counters::traffic::Traffic;
 use crate::env::BrokerEnv;
 use crate::limits::DELAYED_MESSAGE_GROWTH_BYTES_MAX;
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::observe::traffic::Traffic;
 use crate::produce::send::SendLimits;
 use crate::produce::transactions::HalfMessageLimit;
 use crate::state::{DedupWindow, GroupCommand, SubscriptionGroup, TopicCommand};

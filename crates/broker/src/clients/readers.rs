@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
 
-use crate::consume::filter::Filter;
+use crate::queue::filter::Filter;
 
 /// A consumer makes its next request within this time after the last one has ended.
 const PAUSE_MAX: Duration = Duration::from_secs(6);

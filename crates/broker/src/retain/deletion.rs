@@ -8,19 +8,18 @@ use raftmq_message::child::reserved_part;
 use raftmq_message::topic::{is_system_topic, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
-use super::error::MetadataError;
-use super::lanes::check_deletion;
-use super::topics::TopicRegistry;
 use crate::clients::SubscriptionLookup;
-use crate::consume::lite::remove_children;
 use crate::consume::offsets::{PendingOffsets, split_into_batches};
 use crate::consume::owed::{Retries, topics_of};
-use crate::consume::retry_queues::{Pair, is_retry_queue, is_retry_queue_of, is_shared};
-use crate::error::{Error, LimitReached, NotServing};
+use crate::counters::traffic::Traffic;
+use crate::error::{Error, LimitReached, MetadataError, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
-use crate::observe::traffic::Traffic;
+use crate::metadata::TopicRegistry;
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_queues::{Pair, is_retry_queue, is_retry_queue_of, is_shared};
 use crate::replica::Replica;
+use crate::retain::lane_deletion::check_deletion;
+use crate::retain::lite_cleaner::remove_children;
 use crate::state::{
     CLAIMS_FEATURE_LEVEL, DELETIONS_FEATURE_LEVEL, DeletionCommand, ExpiryCommand, ExpiryOffsets,
     GroupCommand, Groups, LaneCommand, Lanes, Named, NamedCommand, Note, OffsetCommand, OffsetCommit,

@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use raftmq_filter::{Expression, PROPERTIES_MAX, SqlError};
+use raftmq_filter::{Expression, PROPERTIES_MAX};
 use raftmq_message::RecordView;
 use raftmq_message::hash::tags_code;
 use raftmq_message::properties::{self, names::TAGS};
 
-use crate::limits::{EXPRESSION_BYTES_MAX, SQL_EXPRESSION_OPERATIONS_MAX, SQL_OPERATIONS_PER_GROUP_MAX};
+use crate::error::FilterError;
+use crate::limits::{EXPRESSION_BYTES_MAX, SQL_EXPRESSION_OPERATIONS_MAX};
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 
 /// The estimated CPU cost of parsing a record, not including its properties, in units of about 4 ns.
@@ -104,25 +105,6 @@ pub enum TagsCodeMatch {
     No,
     /// The tags code is not sufficient, so the filter has to read the record.
     Maybe,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FilterError {
-    #[error(transparent)]
-    Sql(#[from] SqlError),
-    #[error("the filter expression has {0} bytes, but the limit is {EXPRESSION_BYTES_MAX}")]
-    TooLong(usize),
-    #[error("the filter expression has {0} operations, but the limit is {SQL_EXPRESSION_OPERATIONS_MAX}")]
-    TooManyOperations(usize),
-    #[error(
-        "the consumer group's filter expressions are too complex: in total, they may contain at most \
-         {SQL_OPERATIONS_PER_GROUP_MAX} operations, such as comparisons"
-    )]
-    TooManyOperationsOfGroup,
-    #[error("unknown expression type {0}")]
-    UnknownType(String),
-    #[error("the filter expression {0:?} names no tag: give at least one tag, or * for all messages")]
-    NoTag(String),
 }
 
 /// Returns true for tag expressions, which are the default type.

@@ -18,8 +18,8 @@ use raftmq_store::Arrival;
 use raftmq_world::Clock;
 use raftmq_world::hash::{HashMap, hash_of};
 
-use crate::consume::pullers::{LastPull, Pullers};
-use crate::observe::traffic_histograms::TrafficHistograms;
+use crate::counters::pullers::{LastPull, Pullers};
+use crate::counters::traffic_histograms::TrafficHistograms;
 
 /// The length of a tick, which is the finest time resolution of the statistics.
 const TRAFFIC_TICK: Duration = Duration::from_secs(10);

@@ -9,13 +9,13 @@ use raftmq_raft::{Change, Purpose};
 use raftmq_store::{NO_PARENT, StoreError};
 use tokio::time::Instant;
 
-use super::service::LiteService;
+use crate::consume::lite::LiteService;
 use crate::consume::owed::{ChildBacklog, is_owed};
 use crate::consume::pop::MembersOf;
+use crate::counters::tasks::{Task, TaskStep};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, LeaderTask, Leadership};
 use crate::limits::CHILDREN_PER_COMMAND_MAX;
-use crate::observe::tasks::{Task, TaskStep};
 use crate::queue::child_reader::ChildReader;
 use crate::replica::Replica;
 use crate::retain::claims::{BacklogClaim, Claim, Rules, Stored, decide};

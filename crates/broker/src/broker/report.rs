@@ -7,8 +7,8 @@ use serde::Serialize;
 use crate::broker::Broker;
 use crate::clients::{ClientRegistry, Connection};
 use crate::consume::owed;
-use crate::consume::retry_queues::is_retry_queue_of;
 use crate::limits::REPORTED_QUEUES_MAX;
+use crate::queue::retry_queues::is_retry_queue_of;
 use crate::state::Topic;
 
 /// State of a consumer group.

@@ -1,0 +1,70 @@
+//! The rules for deleting a lane or its base group.
+
+use std::sync::Arc;
+
+use raftmq_message::topic::dlq_topic;
+
+use crate::clients::SubscriptionLookup;
+use crate::consume::owed::{Backlog, Retries, topics_of};
+use crate::error::Error;
+use crate::state::State;
+
+/// Checks that the deletion of a consumer group leaves no message of a lane without an owner.
+pub(super) async fn check_deletion(
+    retries: &Arc<Retries>,
+    subscriptions: &dyn SubscriptionLookup,
+    name: &str,
+) -> Result<(), Error> {
+    let state: &State = retries.replica.state();
+    let family = state.lanes.family_of(name);
+    let group = state.groups.get(name);
+    let Some(lane) = group.as_ref().and_then(|group| group.lane()) else {
+        return match family
+            .as_ref()
+            .and_then(|family| family.lanes().find(|lane| family.end_of(lane).is_none()))
+        {
+            Some(lane) => Err(Error::ChangeRejected(format!(
+                "cannot delete the consumer group, because {name} has the lane {lane}: end that lane first"
+            ))),
+            None => Ok(()),
+        };
+    };
+    let base = lane.base;
+    if !lane.has_ended {
+        return Err(Error::ChangeRejected(format!(
+            "cannot delete the consumer group, because {name} is a lane of {base}: end it first, so that \
+             {base} gets the lane's messages"
+        )));
+    }
+    if subscriptions.audience(name, None).is_some() {
+        return Err(Error::ChangeRejected(format!(
+            "the lane {name} still has consumers, which would create the deleted lane again as an \
+             ordinary consumer group: stop the consumers first"
+        )));
+    }
+    let lane_name = name.to_owned();
+    let has_retries = move |retries: &Retries| {
+        let replica = &*retries.replica;
+        let queues = topics_of(replica, &lane_name)
+            .into_iter()
+            .flat_map(|topic| retries.queues_of(&lane_name, &topic));
+        let mut lags =
+            queues.map(|queue| Backlog::replicated(replica, &lane_name, &queue.topic, queue.queue_id).lag());
+        let dead_letters = retries.queues_of(&lane_name, &dlq_topic(&lane_name));
+        let has_dead_letters = dead_letters.iter().any(|queue| !retries.unread(queue).is_empty());
+        Ok(has_dead_letters || lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
+    };
+    if state.groups.has(base) && retries.read(has_retries).await? {
+        return Err(Error::ChangeRejected(format!(
+            "the lane {name} is still handing its messages and retries back to {base}, so it cannot be \
+             deleted yet. To see the progress, run `raftmq group show {name}`"
+        )));
+    }
+    if state.groups.has(base) && family.is_some() {
+        return Err(Error::ChangeRejected(format!(
+            "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
+             messages from before this lane's end: try again when they have caught up"
+        )));
+    }
+    Ok(())
+}
