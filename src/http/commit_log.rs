@@ -10,7 +10,7 @@ use axum::http::header::X_CONTENT_TYPE_OPTIONS;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use raftmq_admin::Admin;
+use raftmq_service::Admin;
 use raftmq_store::{Store, StoreError};
 use raftmq_world::Threads;
 use serde::{Deserialize, Serialize};

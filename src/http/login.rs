@@ -38,7 +38,7 @@ const FAILING_ADDRESSES_MAX: usize = 10_000;
 const QUOTED_BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// Decides who may use the admin API.
-pub(super) struct Gate {
+pub(super) struct Authenticator {
     pub(super) access: Arc<AccessControl>,
     pub(super) cluster: String,
     /// Returns the current users of the node's first broker group.
@@ -65,15 +65,15 @@ fn required_role(method: &Method, path: &str) -> Option<Role> {
     })
 }
 
-impl Gate {
-    /// Adds the paths for logins and the audit log to `router`, and puts all paths behind this gate.
+impl Authenticator {
+    /// Adds the paths for logins and the audit log to `router`, and puts all paths behind this authenticator.
     pub(super) fn guard(self: Arc<Self>, router: Router) -> Router {
-        let gate = self;
+        let authenticator = self;
         let own = Router::new()
             .route("/login", post(log_in))
             .route("/logout", post(log_out))
             .route("/audit", get(audit));
-        router.merge(own.with_state(gate.clone())).layer(from_fn_with_state(gate, check))
+        router.merge(own.with_state(authenticator.clone())).layer(from_fn_with_state(authenticator, check))
     }
 
     /// Identifies the caller, and limits its failed logins. A failure goes to the audit log if `request` names the request.
@@ -229,7 +229,7 @@ fn refusal(Problem { kind, detail }: Problem) -> Response {
 }
 
 async fn check(
-    State(gate): State<Arc<Gate>>,
+    State(authenticator): State<Arc<Authenticator>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
@@ -237,11 +237,12 @@ async fn check(
     let (source, name) = (peer.address.ip(), format!("{} {}", request.method(), request.uri().path()));
     let path = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
     let needed = path.as_ref().map_or(Some(Role::View), |path| required_role(request.method(), path));
-    let caller = match gate.identify(request.headers(), peer.address, needed.map(|_| name.as_str())) {
+    let caller = match authenticator.identify(request.headers(), peer.address, needed.map(|_| name.as_str()))
+    {
         Err(problem) if problem.kind == ProblemKind::TooManyRequests => return refusal(problem),
         identified => identified,
     };
-    let role = caller.as_ref().ok().and_then(|caller| caller.role(&gate.cluster, source));
+    let role = caller.as_ref().ok().and_then(|caller| caller.role(&authenticator.cluster, source));
     let Some(needed) = needed else {
         let response = next.run(request).await;
         return if role.is_some() { response } else { without_details(response) };
@@ -253,7 +254,7 @@ async fn check(
                 user: caller.name().to_owned(),
                 need: format!("of the role {}", json!(needed)),
             };
-            gate.access.audit.record_denial(caller.name(), peer.address, &name, &denial);
+            authenticator.access.audit.record_denial(caller.name(), peer.address, &name, &denial);
             return error_response(StatusCode::FORBIDDEN, "forbidden", denial.to_string());
         }
         Err(problem) => return refusal(problem),
@@ -271,7 +272,7 @@ async fn check(
     };
     let note = response.extensions().get::<AuditNote>().map_or(quoted.as_str(), |note| &note.0);
     let failure = (!response.status().is_success()).then(|| response.status().to_string());
-    gate.access.audit.record_change(
+    authenticator.access.audit.record_change(
         caller.name(),
         peer.address,
         format!("{name} {note}").trim_end(),
@@ -316,14 +317,14 @@ pub(super) fn logout_cookie(peer: &Peer) -> String {
 
 /// Handles `POST /login`: exchanges a password for a cookie. A cookie cannot renew itself, so a stolen one expires.
 async fn log_in(
-    State(gate): State<Arc<Gate>>,
+    State(authenticator): State<Arc<Authenticator>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     Extension(caller): Extension<Principal>,
     headers: HeaderMap,
 ) -> Response {
     match caller {
         Principal::User(user) if headers.contains_key(AUTHORIZATION) => {
-            ([(SET_COOKIE, gate.login_cookie(&user, &peer))], ok_response()).into_response()
+            ([(SET_COOKIE, authenticator.login_cookie(&user, &peer))], ok_response()).into_response()
         }
         _ => bad_request("a login needs a user's name and secret in the header Authorization".to_owned()),
     }
@@ -333,6 +334,6 @@ async fn log_out(ConnectInfo(peer): ConnectInfo<Peer>) -> Response {
     ([(SET_COOKIE, logout_cookie(&peer))], ok_response()).into_response()
 }
 
-async fn audit(State(gate): State<Arc<Gate>>) -> Response {
-    Json(Page::single_page(gate.access.audit.recent())).into_response()
+async fn audit(State(authenticator): State<Arc<Authenticator>>) -> Response {
+    Json(Page::single_page(authenticator.access.audit.recent())).into_response()
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use anyhow::Context;
 use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
-use raftmq_admin::{Admin, NodeMember};
 use raftmq_cluster::reachable_address;
+use raftmq_service::{Admin, NodeMember};
 use raftmq_world::{Listener, World};
 use tokio::task::JoinHandle;
 
 use super::index::{unknown_method, unknown_path};
 use super::listener::{GrpcHandler, LimitedListener, Peer};
-use super::login::Gate;
+use super::login::Authenticator;
 use super::state::{self, NodeState, SharedState};
 use super::web_host::WebHost;
 use super::{commit_log, dev, group_routes, listener, operations, view, web_host};
@@ -31,8 +31,8 @@ pub(crate) struct BoundListener {
 /// How the admin API is protected.
 #[derive(Default)]
 struct Protection {
-    gate: Option<Arc<Gate>>,
-    /// The names that operators have given to the nodes. Without a gate, other public names are refused.
+    authenticator: Option<Arc<Authenticator>>,
+    /// The names that operators have given to the nodes. Without an authenticator, other public names are refused.
     host_names: Arc<[String]>,
     /// The routes that check their callers themselves.
     web: Router,
@@ -99,24 +99,30 @@ impl BoundListener {
         let operations = admin.clone();
         let first = members.first();
         let logins = members.clone();
-        let gate = first.config().access.clone().filter(|access| access.is_enforced).map(|access| Gate {
-            access,
-            cluster: args.cluster.clone(),
-            has_initial_users: first
-                .config()
-                .initial_users
-                .as_ref()
-                .is_some_and(|initial| !initial.accounts.is_empty()),
-            users: Box::new(move || logins.first().login_users()),
-            trusts_loopback: args.security.admin_trust_loopback,
-            failures: Default::default(),
-        });
-        let gate = gate.map(Arc::new);
+        let authenticator =
+            first.config().access.clone().filter(|access| access.is_enforced).map(|access| Authenticator {
+                access,
+                cluster: args.cluster.clone(),
+                has_initial_users: first
+                    .config()
+                    .initial_users
+                    .as_ref()
+                    .is_some_and(|initial| !initial.accounts.is_empty()),
+                users: Box::new(move || logins.first().login_users()),
+                trusts_loopback: args.security.admin_trust_loopback,
+                failures: Default::default(),
+            });
+        let authenticator = authenticator.map(Arc::new);
         let (host_names, clock) = (web_host::host_names(args), self.world.clock.clone());
         let protection = Protection {
             host_names: host_names.as_slice().into(),
-            web: raftmq_web::routes(Arc::new(WebHost { admin, gate: gate.clone(), host_names, clock })),
-            gate,
+            web: raftmq_web::routes(Arc::new(WebHost {
+                admin,
+                authenticator: authenticator.clone(),
+                host_names,
+                clock,
+            })),
+            authenticator,
         };
         let dev = args.dev.clone().map(dev::routes).unwrap_or_default();
         let of_node = operations::routes(members, &self.world).merge(dev);
@@ -162,12 +168,12 @@ impl BoundListener {
 
 impl Protection {
     /// Returns all routes with their guards. The first broker group is also served without the prefix `/brokers/<name>`.
-    /// The gate learns the role that a request needs from the route that has matched, so it has to be part of this router.
+    /// The authenticator learns the role that a request needs from the route that has matched, so it has to be part of this router.
     fn routes(&self, brokers: Vec<SharedState>, node: NodeState, more_routes: Router) -> Router {
         let router = state::routes(brokers, node).merge(more_routes);
         let router = router.fallback(unknown_path).method_not_allowed_fallback(unknown_method);
-        let router = match self.gate.clone() {
-            Some(gate) => gate.guard(router),
+        let router = match self.authenticator.clone() {
+            Some(authenticator) => authenticator.guard(router),
             None => router.layer(from_fn_with_state(self.host_names.clone(), web_host::refuse_foreign_hosts)),
         };
         let router = router.merge(self.web.clone()).layer(from_fn(raftmq_web::redirect_browsers));

@@ -8,17 +8,17 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
-use raftmq_admin::{Admin, Caller, NodeMember, NodeParts};
 use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind, Service};
 use raftmq_cluster::layout::{Layout, NodeRecord};
 use raftmq_cluster::level9::MissedUsers;
 use raftmq_front::BrokerServer;
+use raftmq_service::{Admin, Caller, NodeMember, NodeParts};
 use raftmq_world::Clock;
 use tokio::sync::watch;
 
 use super::listener::Peer;
-use super::login::{Gate, host_name, logout_cookie};
+use super::login::{Authenticator, host_name, logout_cookie};
 use super::paths::{is_probe, without_broker};
 use super::response::error_response;
 use crate::config::BrokerArgs;
@@ -82,7 +82,7 @@ pub(crate) fn new_admin(
 
 pub(super) struct WebHost {
     pub(super) admin: Arc<Admin>,
-    pub(super) gate: Option<Arc<Gate>>,
+    pub(super) authenticator: Option<Arc<Authenticator>>,
     /// The names that operators have given to the nodes.
     pub(super) host_names: Vec<String>,
     pub(super) clock: Arc<dyn Clock>,
@@ -138,8 +138,8 @@ fn peer_of(request: &Parts) -> Result<&Peer, Problem> {
 impl raftmq_web::Host for WebHost {
     fn session(&self, request: &Parts) -> Result<Arc<dyn Service>, Problem> {
         let (address, host) = (peer_of(request)?.address, host_name(&request.headers));
-        let principal = match &self.gate {
-            Some(gate) => Some(gate.identify(
+        let principal = match &self.authenticator {
+            Some(authenticator) => Some(authenticator.identify(
                 &request.headers,
                 address,
                 Some(&format!("{} {}", request.method, request.uri.path())),
@@ -151,11 +151,11 @@ impl raftmq_web::Host for WebHost {
     }
 
     fn log_in(&self, request: &Parts, name: &str, secret: &str) -> Result<String, Problem> {
-        let gate = self.gate.as_ref().ok_or_else(|| {
+        let authenticator = self.authenticator.as_ref().ok_or_else(|| {
             ProblemKind::Refused
                 .with("access control is off, so there is no login, and you do not need to log in")
         })?;
-        gate.log_in(name, secret, peer_of(request)?)
+        authenticator.log_in(name, secret, peer_of(request)?)
     }
 
     fn log_out(&self, request: &Parts) -> String {

@@ -4,10 +4,10 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
-use raftmq_admin::Admin;
 use raftmq_broker::state::KvConfigTable;
 use raftmq_message::kv::{KvChange, KvConfig, KvLimits};
 use raftmq_namesrv::{ClusterUsers, KvChangeFuture, KvStore};
+use raftmq_service::Admin;
 
 use crate::node::member::RunningMember;
 use crate::node::member_set::MemberSet;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use raftmq_access::{AccessControl, Directory};
 use raftmq_broker::state::Record;
 use raftmq_cluster::brokers::Brokers;
-use raftmq_cluster::logins::{Hearsay, Knowledge, Logins, Standing, is_home, needs_witness};
+use raftmq_cluster::logins::{Knowledge, Logins, PeerUserRecords, Standing, is_home, needs_witness};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::member::{Member, NO_WITNESS_REASON, RunningMember, has_left};
@@ -40,10 +40,18 @@ pub(crate) async fn keep_current(member: Arc<Member>) {
     // The name of a broker group may not be a valid name of a file.
     let path = member.node_dir().join(format!("revocations-{}", checked_file::checksum_of(member.name())));
     let stored: Vec<_> = checked_file::read(&*member.process().world().disk, &path).unwrap_or_default();
-    let hearsay = Hearsay::remembering(stored.clone());
+    let peer_records = PeerUserRecords::remembering(stored.clone());
     let brokers = &admin.cluster.brokers;
-    let mut logins =
-        MemberLogins { member: &member, access, brokers, started, hearsay, has_witness: false, path, stored };
+    let mut logins = MemberLogins {
+        member: &member,
+        access,
+        brokers,
+        started,
+        peer_records,
+        has_witness: false,
+        path,
+        stored,
+    };
     Box::pin(logins.wait_for_upgrade()).await;
     Box::pin(logins.keep_current()).await;
 }
@@ -53,7 +61,7 @@ struct MemberLogins<'a> {
     access: &'a AccessControl,
     brokers: &'a Brokers,
     started: Instant,
-    hearsay: Hearsay,
+    peer_records: PeerUserRecords,
     /// True if the member has heard a witness since it was last away.
     has_witness: bool,
     /// The file with the records for which the node refuses users. After a restart, those who know them may be down.
@@ -69,13 +77,13 @@ impl MemberLogins<'_> {
     /// Leaves the logins to the rules of the journal for as long as the cluster uses it.
     async fn wait_for_upgrade(&mut self) {
         let Self { member, access, brokers, .. } = *self;
-        let is_in_tables = || Hearsay::default().is_upgraded(brokers);
+        let is_in_tables = || PeerUserRecords::default().is_upgraded(brokers);
         let heard = async {
-            while !self.hearsay.is_upgraded(brokers) {
+            while !self.peer_records.is_upgraded(brokers) {
                 if member.config().stand_in_users.get().is_some() {
-                    self.hearsay.hear(brokers, member.name()).await;
+                    self.peer_records.hear(brokers, member.name()).await;
                 }
-                if !self.hearsay.is_upgraded(brokers) {
+                if !self.peer_records.is_upgraded(brokers) {
                     sleep(REFRESH_INTERVAL).await;
                 }
             }
@@ -156,14 +164,14 @@ impl MemberLogins<'_> {
         let needs_leaders = !matches!(self.standing(has_applied), Standing::Following(_));
         let leaders = async { if needs_leaders { users_of_leaders(member).await } else { BTreeMap::new() } };
         let (hearing, leaders) =
-            tokio::join!(biased; Box::pin(self.hearsay.hear(brokers, member.name())), leaders);
+            tokio::join!(biased; Box::pin(self.peer_records.hear(brokers, member.name())), leaders);
         self.has_witness |= hearing.has_witness || !needs_witness(brokers);
         let knowledge = Knowledge {
             broker: member.name(),
             standing: self.standing(has_applied),
             leaders,
             last_known: stand_in.get().unwrap_or_default(),
-            records: self.hearsay.records(),
+            records: self.peer_records.records(),
             lacks_witness: !self.has_witness && !member.trusts_stored_users(),
             has_heard_all_leaders: hearing.has_all_leaders,
             has_searched: self.started.elapsed() >= LEADER_SEARCH_TIME,
@@ -184,13 +192,13 @@ impl MemberLogins<'_> {
                     member.witness().set(Default::default());
                 }
                 stand_in.end();
-                self.hearsay = Hearsay::default();
+                self.peer_records = PeerUserRecords::default();
                 self.store(Vec::new()).await;
             }
             Logins::Only(users) => {
                 stand_in.replace(users.into());
                 let lists: Vec<_> = knowledge.leaders.into_values().chain(member.users()).collect();
-                let revocations = self.hearsay.contradicting(member.name(), &lists, &access.key);
+                let revocations = self.peer_records.contradicting(member.name(), &lists, &access.key);
                 if !revocations.is_empty() || hearing.has_all_leaders {
                     self.store(revocations).await;
                 }

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
-use raftmq_admin::Admin;
 use raftmq_broker::state::{KvConfigTable, State, Views};
 use raftmq_cluster::layout::Layout;
 use raftmq_front::{
@@ -26,6 +25,7 @@ use raftmq_front::{
 use raftmq_raft::{
     DesiredRole, Endpoint, Group, GroupStatus, Restart, Role, RoleState, Secret, StartError, StopReason,
 };
+use raftmq_service::Admin;
 use raftmq_store::{OpenFiles, lacks_space};
 use raftmq_world::{Acceptor, ClosedPort, ConnectionLimit, LimitPolicy, LogScope, is_inherited};
 use tokio::sync::{mpsc, oneshot, watch};

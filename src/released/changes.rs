@@ -9,12 +9,12 @@ use axum::http::header::ORIGIN;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use raftmq_admin::Admin;
 use raftmq_api::{
     DeleteUser, EndTransaction, FinishUpgrade, ImportUsers, MemberRole, Problem, ProblemKind, PutUser,
     Request, SetMember, TransactionEnd, TransferLeadership,
 };
 use raftmq_broker::Error;
+use raftmq_service::Admin;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -16,7 +16,7 @@ use axum::extract::DefaultBodyLimit;
 use axum::middleware::from_fn;
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use raftmq_admin::Admin;
+use raftmq_service::Admin;
 use raftmq_world::World;
 
 use crate::http::paths::for_each_group;

@@ -378,7 +378,8 @@ fn features_of(selection: &str) -> BTreeSet<String> {
 #[test]
 fn tests_of_the_large_crates_share_their_compiled_dependencies() {
     let of_workspace = features_of("--workspace");
-    for name in ["", "-admin", "-broker", "-cluster", "-cluster-tests", "-front", "-raft", "-sim", "-store"] {
+    for name in ["", "-broker", "-cluster", "-cluster-tests", "-front", "-raft", "-service", "-sim", "-store"]
+    {
         let own = features_of(&format!("--package=raftmq{name}"));
         let differing: Vec<_> = own.difference(&of_workspace).collect();
         assert!(

@@ -35,7 +35,7 @@ use tokio::sync::watch;
 
 use crate::clients::locks::QueueLockManager;
 use crate::clients::{ClientRegistry, Connection};
-use crate::consume::deploy::Gate;
+use crate::consume::deploy::DeliveryControl;
 use crate::consume::lite::LiteService;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
@@ -94,7 +94,7 @@ pub struct Broker<C: Connection> {
     dynamic_config: Arc<DynamicConfigStore>,
     send_encoder: Arc<SendEncoder>,
     submit_bytes: usize,
-    gate: Arc<Gate>,
+    delivery_control: Arc<DeliveryControl>,
     memory_bytes: u64,
     pull_service: Arc<PullService>,
     pop_service: Arc<PopService>,
@@ -156,11 +156,11 @@ impl<C: Connection> Broker<C> {
         let levels = delay_levels.count();
         let clients = Arc::new(ClientRegistry::new(&limits));
         let traffic = Arc::new(Traffic::new(env.clock.clone(), &histogram_topics));
-        let gate = Arc::new(Gate::new(replica.clone(), clients.clone()));
+        let delivery_control = Arc::new(DeliveryControl::new(replica.clone(), clients.clone()));
         let pull_service = Arc::new(PullService::new(
             replica.clone(),
             offsets.clone(),
-            gate.clone(),
+            delivery_control.clone(),
             dynamic_config.clone(),
             traffic.clone(),
             &limits,
@@ -232,7 +232,7 @@ impl<C: Connection> Broker<C> {
             offsets: offsets.clone(),
             locks: locks.clone(),
             traffic: traffic.clone(),
-            gate: gate.clone(),
+            delivery_control: delivery_control.clone(),
         };
         let pop_service = Arc::new(PopService::new(pop_dependencies, &limits, entry_bytes, env));
         let lite = Arc::new(LiteService::new(
@@ -313,7 +313,7 @@ impl<C: Connection> Broker<C> {
             timers,
             waiting_room,
             replica,
-            gate,
+            delivery_control,
             memory_bytes: env.memory_bytes,
             pull_service,
             pop_service,

@@ -73,8 +73,9 @@ pub enum Call {
     Records(RecordQuery),
     /// Asks the leader for the lanes that have not ended, and may have consumers.
     UsedLanes,
-    /// Has the home make a change for these broker groups and enter it in its journal. The answer is [`Decreed`].
-    Decree {
+    /// Has the home make a change for these broker groups and enter it in its journal. The answer is [`HomeOutcome`].
+    #[serde(rename = "Decree")]
+    ChangeAtHome {
         request: Box<Request>,
         brokers: Vec<String>,
     },
@@ -91,7 +92,8 @@ pub enum Call {
         needs_leader: bool,
     },
     /// Like [`Self::UserChanges`], for a member of any broker group. A member that is no witness refuses.
-    Testimony {
+    #[serde(rename = "Testimony")]
+    MissedUsers {
         after: u64,
         needs_leader: bool,
     },
@@ -121,15 +123,17 @@ pub enum Call {
     /// Removes the queues of a topic that take no sends. The answer is a [`Laggard`] that still needs them.
     TrimTopic(String),
     BeginHandover(u64),
-    /// Asks the leader of a retiring broker group for its next [`Cargo`].
-    NextCargo,
+    /// Asks the leader of a retiring broker group for its next [`HandoverBatch`].
+    #[serde(rename = "NextCargo")]
+    NextHandoverBatch,
     Adopt {
         /// Names the queue of the retiring broker group from which the items come.
         source: String,
         definitions: Vec<Definition>,
-        items: Vec<CargoItem>,
+        items: Vec<HandoverItem>,
     },
-    ConfirmCargo(HandoverCommand),
+    #[serde(rename = "ConfirmCargo")]
+    ConfirmHandoverBatch(HandoverCommand),
     /// Adds the definitions that a new broker group lacks.
     Inherit(Vec<Definition>),
     ChangeKv {
@@ -150,7 +154,7 @@ impl Call {
             Self::Operation(request) => request.effect().map(|_| request.spec().name),
             Self::StoreLayout { .. } => Some("StoreLayout"),
             Self::Record { request, .. }
-            | Self::Decree { request, .. }
+            | Self::ChangeAtHome { request, .. }
             | Self::Follow { order: Order::Now(request), .. } => Some(request.spec().name),
             Self::Follow { .. } => Some("Follow"),
             Self::Reconcile { .. } => Some("Reconcile"),
@@ -160,7 +164,7 @@ impl Call {
             | Self::SwitchTopics(_)
             | Self::AdvanceBarriers { .. }
             | Self::TrimTopic(_) => Some("ReshapeTopics"),
-            Self::BeginHandover(_) | Self::Adopt { .. } | Self::ConfirmCargo(_) => Some("HandOver"),
+            Self::BeginHandover(_) | Self::Adopt { .. } | Self::ConfirmHandoverBatch(_) => Some("HandOver"),
             Self::Inherit(_) => Some("Inherit"),
             Self::ChangeKv { .. } => Some("ChangeKv"),
             _ => None,
@@ -191,7 +195,7 @@ impl Call {
             Self::Layout { needs_leader, .. }
             | Self::Records(RecordQuery { needs_leader, .. })
             | Self::UserChanges { needs_leader, .. }
-            | Self::Testimony { needs_leader, .. } => *needs_leader,
+            | Self::MissedUsers { needs_leader, .. } => *needs_leader,
             Self::Membership
             | Self::CommittedEnd
             | Self::Remains
@@ -203,7 +207,7 @@ impl Call {
             | Self::Shapes(_)
             | Self::SentQueues(_)
             | Self::Eras(_)
-            | Self::NextCargo => true,
+            | Self::NextHandoverBatch => true,
             _ => false,
         }
     }
@@ -320,7 +324,7 @@ pub struct JournalStep {
 
 /// The home's own part of a change.
 #[derive(Debug, Deserialize, Serialize)]
-pub struct Decreed {
+pub struct HomeOutcome {
     pub result: Result<Value, Problem>,
     /// `None` if the journal does not have the change.
     pub step: Option<JournalStep>,
@@ -374,20 +378,20 @@ pub struct EraQuery {
 
 /// Some delayed messages or dead letters from one queue of a retiring broker group.
 #[derive(Debug, Deserialize, Serialize)]
-pub struct Cargo {
+pub struct HandoverBatch {
     /// The id of the retiring broker group.
     pub group_id: String,
     /// The name under which both sides record their progress in the topic.
     pub topic: String,
     pub queue_id: u32,
     pub next_offset: u64,
-    pub items: Vec<CargoItem>,
+    pub items: Vec<HandoverItem>,
     /// The consumer groups and the topics that the retries and the dead letters among the items need.
     pub definitions: Vec<Definition>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct CargoItem {
+pub struct HandoverItem {
     /// The topic from which consumers get the message.
     pub topic: String,
     /// The topic to which the message was first sent.

@@ -5,7 +5,7 @@
 //! | `node`, `member` | what this crate needs from its process, and from a running member |
 //! | [`call`], [`brokers`], [`polling`], [`fan_out`] | requests between nodes, and the ways to their members |
 //! | [`layout`], `scaling` | the nodes and the places of the broker groups; the changes of these |
-//! | `circle` | the broker groups that share a home |
+//! | `cluster_groups` | the broker groups that share a home |
 //! | [`records`] | users, settings, topics and consumer groups as versioned records |
 //! | `reconciler` | exchanges these records, and applies them |
 //! | [`logins`] | decides who may log in while a member's users may be outdated |
@@ -15,8 +15,8 @@
 
 pub mod brokers;
 pub mod call;
-mod circle;
 mod cluster;
+mod cluster_groups;
 pub mod fan_out;
 pub mod layout;
 pub mod level9;

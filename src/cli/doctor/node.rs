@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_admin::routed_brokers;
 use raftmq_broker::archive::{Bucket, BucketError};
 use raftmq_broker::state::FEATURE_LEVEL;
 use raftmq_cluster::reachable_address;
+use raftmq_service::routed_brokers;
 use raftmq_world::{Occupant, World};
 use tokio::time::timeout;
 

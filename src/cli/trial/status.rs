@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftmq_admin::routed_brokers;
+use raftmq_service::routed_brokers;
 use raftmq_world::World;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
 use raftmq_cluster::brokers::Brokers;
 use raftmq_cluster::level9::{
-    MissedUsers, Testimony, UserLag, hear_witnesses, missed_by_any_group, user_lag,
+    MissedUsers, MissedUsersAnswer, UserLag, hear_witnesses, missed_by_any_group, user_lag,
 };
 use raftmq_front::UsersByGroup;
 use tokio::time::{Instant, sleep, timeout};
@@ -111,20 +111,20 @@ impl MemberLogins<'_> {
         } else if witness.changes().is_some() {
             return true;
         }
-        let testimony = match Box::pin(hear_witnesses(self.brokers, self.member.name())).await {
-            Testimony::Missing if self.member.trusts_stored_users() => Testimony::Unneeded,
+        let missed_answer = match Box::pin(hear_witnesses(self.brokers, self.member.name())).await {
+            MissedUsersAnswer::Missing if self.member.trusts_stored_users() => MissedUsersAnswer::Unneeded,
             heard => heard,
         };
-        match testimony {
-            Testimony::Unneeded => witness.end_waiting(),
-            Testimony::Given(mut missed) => {
+        match missed_answer {
+            MissedUsersAnswer::Unneeded => witness.end_waiting(),
+            MissedUsersAnswer::Given(mut missed) => {
                 if !missed.is_empty() {
                     missed.absorb(self.refused.get().unwrap_or_default());
                     self.refused.set(Some(missed.clone())).await;
                 }
                 witness.set(missed);
             }
-            Testimony::Missing => {
+            MissedUsersAnswer::Missing => {
                 if self.started.elapsed() >= LEADER_SEARCH_TIME && witness.begin_waiting() {
                     tracing::warn!(
                         event = "no-users",

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `directory` | identity and lock of a data directory |
 //! | `mapped_file_queue` | a long byte sequence in files of equal length |
-//! | `journal` | small records in such files, which stay in memory until a flush |
+//! | `change_log` | small records in such files, which stay in memory until a flush |
 //! | `open_files` | bounded pool of open files |
 //! | `slotted_record` | small record whose replacement survives a crash |
 //! | `reserve_file` | file that holds disk space for emergencies |
@@ -12,8 +12,8 @@
 //! | `space_need` | blocks and inodes that buffered data will take |
 
 pub(crate) mod block_set;
+pub(crate) mod change_log;
 pub(crate) mod directory;
-pub(crate) mod journal;
 pub(crate) mod mapped_file_queue;
 pub(crate) mod open_files;
 pub(crate) mod reserve_file;

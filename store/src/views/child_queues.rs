@@ -1,12 +1,12 @@
 //! The view of *children*: further queues over messages that are stored once. A child is created by its first
-//! message. All children share one journal, so each costs some memory and no file.
+//! message. All children share one change log, so each costs some memory and no file.
 //!
 //! A child of a topic is that topic's queue with an id from [`FIRST_CHILD_ID`] on. A child without a parent
 //! takes messages of any topic, and is queue 0 under its own name.
 //!
 //! | module | content |
 //! |---|---|
-//! | `entry` | the journal's entries |
+//! | `entry` | the change log's entries |
 //! | `slots`, `families` | the children in memory, by number and by name |
 //! | `content` | changes, their replay, and snapshots |
 //! | `child_queue` | reads of one child |
@@ -30,7 +30,7 @@ use super::arrivals::{Arrival, ArrivalListener};
 use super::consume_queues::ConsumeQueues;
 use super::view::{CommittedRecord, View, ViewCounters};
 use crate::error::StoreError;
-use crate::files::journal::Journal;
+use crate::files::change_log::ChangeLog;
 use crate::files::space_need::SpaceNeed;
 use child_queue::CorruptionListener;
 use content::Content;
@@ -44,12 +44,12 @@ pub use families::{FIRST_CHILD_ID, NO_PARENT};
 
 const DIRECTORY: &str = "children";
 const FILE_BYTES: u64 = 4 << 20;
-/// Reput writes the journal itself above this size. Checkpoints follow the log's growth, but the journal
+/// Reput writes the change log itself above this size. Checkpoints follow the log's growth, but the change log
 /// grows far faster if each message enters many children.
 const UNWRITTEN_BYTES_MAX: u64 = 32 << 20;
-const JOURNAL_START: &str = "children_start";
+const CHANGE_LOG_START: &str = "children_start";
 const REPLAY_FROM: &str = "children_from";
-const JOURNAL_END: &str = "children_end";
+const CHANGE_LOG_END: &str = "children_end";
 
 /// A removal that a command of the log makes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub struct ChildQueues {
     content: RwLock<Content>,
     unpublished: Mutex<Vec<Change>>,
     arrivals: Mutex<Vec<Arrival>>,
-    /// The position from which a start would replay the journal.
+    /// The position from which a start would replay the change log.
     needed_from: AtomicU64,
     /// The files before this position go once a checkpoint has recorded it. So a start notices a lost file.
     start: AtomicU64,
@@ -103,13 +103,13 @@ impl fmt::Debug for ChildQueues {
 impl ChildQueues {
     pub(crate) fn new(queues: Arc<ConsumeQueues>, functions: ChildFunctions) -> Self {
         let dir = queues.dir().with_file_name(DIRECTORY);
-        let journal = Journal::new(queues.files().clone(), &dir, FILE_BYTES);
+        let change_log = ChangeLog::new(queues.files().clone(), &dir, FILE_BYTES);
         Self {
             queues,
             dir,
             file_bytes: FILE_BYTES,
             functions,
-            content: RwLock::new(Content::new(journal, 0, 0)),
+            content: RwLock::new(Content::new(change_log, 0, 0)),
             unpublished: Mutex::default(),
             arrivals: Mutex::default(),
             needed_from: AtomicU64::new(0),
@@ -157,7 +157,7 @@ impl ChildQueues {
             queue_id: FIRST_CHILD_ID + number,
             state: child.state.clone(),
             expired_end: self.queues.expired_end_of(parent),
-            journal: content.journal.clone(),
+            change_log: content.change_log.clone(),
             on_corruption: self.on_corruption.get(),
         })
     }
@@ -182,11 +182,11 @@ impl ChildQueues {
     /// Creates the children of the snapshot with which the log begins, unless an earlier start has done so.
     pub(crate) fn restore(&self, snapshot: &[u8]) -> Result<(), StoreError> {
         let mut content = self.content.write();
-        if content.journal.end() == 0 { content.restore(snapshot) } else { Ok(()) }
+        if content.change_log.end() == 0 { content.restore(snapshot) } else { Ok(()) }
     }
 
-    fn journal(&self) -> Arc<Journal> {
-        self.content.read().journal.clone()
+    fn change_log(&self) -> Arc<ChangeLog> {
+        self.content.read().change_log.clone()
     }
 
     fn prefetch(&self, changes: &[Change]) {
@@ -266,7 +266,7 @@ impl View for ChildQueues {
         let changed = changes.into_iter().map(|change| self.apply(&mut self.content.write(), change));
         let count = changed.sum::<Result<_, _>>()?;
         self.content.write().recite(count, self.file_bytes)?;
-        self.journal().flush_above(UNWRITTEN_BYTES_MAX)
+        self.change_log().flush_above(UNWRITTEN_BYTES_MAX)
     }
 
     fn notify_readers(&self) {
@@ -281,9 +281,9 @@ impl View for ChildQueues {
     fn counters(&self) -> ViewCounters {
         let content = self.content.read();
         ViewCounters::optional([
-            (JOURNAL_START, self.start.load(Ordering::Relaxed)),
+            (CHANGE_LOG_START, self.start.load(Ordering::Relaxed)),
             (REPLAY_FROM, content.replay_from),
-            (JOURNAL_END, content.journal.end()),
+            (CHANGE_LOG_END, content.change_log.end()),
         ])
     }
 
@@ -292,16 +292,16 @@ impl View for ChildQueues {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        self.journal().flush()
+        self.change_log().flush()
     }
 
     fn unwritten(&self) -> SpaceNeed {
-        self.journal().unwritten()
+        self.change_log().unwritten()
     }
 
     fn clean_up(&self, _: u64, recorded: &ViewCounters) -> Result<(), StoreError> {
         self.needed_from.store(recorded.get(REPLAY_FROM), Ordering::Relaxed);
-        self.journal().drop_below(recorded.get(JOURNAL_START))
+        self.change_log().drop_below(recorded.get(CHANGE_LOG_START))
     }
 
     fn drop_topic(&self, topic: &str, _: u64) -> Result<(), StoreError> {
@@ -313,17 +313,17 @@ impl View for ChildQueues {
 
     fn recover(&self, physical_limit: u64, recorded: &ViewCounters) -> Result<(), StoreError> {
         let files = self.queues.files().clone();
-        let range = recorded.get(JOURNAL_START)..recorded.get(JOURNAL_END);
+        let range = recorded.get(CHANGE_LOG_START)..recorded.get(CHANGE_LOG_END);
         self.start.store(range.start, Ordering::Relaxed);
-        let journal = Journal::open(files, &self.dir, self.file_bytes, range)?;
+        let change_log = ChangeLog::open(files, &self.dir, self.file_bytes, range)?;
         let mut content = self.content.write();
-        *content = Content::new(journal, recorded.get(REPLAY_FROM), physical_limit);
+        *content = Content::new(change_log, recorded.get(REPLAY_FROM), physical_limit);
         self.needed_from.store(content.replay_from, Ordering::Relaxed);
         content.replay()
     }
 
     fn drop_below(&self, physical_offset: u64) -> Result<(), StoreError> {
-        let start = self.journal().file_before(physical_offset, self.needed_from.load(Ordering::Relaxed));
+        let start = self.change_log().file_before(physical_offset, self.needed_from.load(Ordering::Relaxed));
         self.start.fetch_max(start, Ordering::Relaxed);
         Ok(())
     }

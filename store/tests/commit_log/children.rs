@@ -80,10 +80,10 @@ fn children_are_the_leaders_after_a_snapshot_a_power_loss_and_a_rebuild() {
         store.close().unwrap();
         drop(store);
 
-        let journal = dir.path().join(format!("children/{:020}", 0));
-        let mut bytes = fs::read(&journal).unwrap();
+        let change_log = dir.path().join(format!("children/{:020}", 0));
+        let mut bytes = fs::read(&change_log).unwrap();
         bytes[changes as usize * 1000] ^= 1;
-        fs::write(&journal, bytes).unwrap();
+        fs::write(&change_log, bytes).unwrap();
         assert_eq!(dispatch(&open(OsDisk, dir.path())), expected);
     }
 }

@@ -34,7 +34,7 @@ impl<C: Connection> Broker<C> {
         expression: &str,
         expression_type: Option<&str>,
     ) -> Result<Filter, FilterError> {
-        self.gate.filters.parse(expression, expression_type)
+        self.delivery_control.filters.parse(expression, expression_type)
     }
 
     /// Commits the offset that a consumer asks for, in either protocol.
@@ -110,7 +110,13 @@ impl<C: Connection> Broker<C> {
     /// Returns the checks for an operator's action on a consumer group.
     pub fn intervention<'a>(&'a self, group: &'a str) -> Intervention<'a> {
         let audience = self.clients.audience(group, None);
-        Intervention { replica: &self.replica, offsets: &self.offsets, gate: &self.gate, group, audience }
+        Intervention {
+            replica: &self.replica,
+            offsets: &self.offsets,
+            delivery_control: &self.delivery_control,
+            group,
+            audience,
+        }
     }
 
     /// Makes a dead letter of a message, and lets its consumer group go on without it. Returns false if the consumer group

@@ -18,7 +18,7 @@ use crate::state::{DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, PopQueue
 impl<C: Connection> Broker<C> {
     /// Returns the part that keeps consumer groups within their rate limits.
     pub fn pace(&self) -> &Pace {
-        &self.gate.pace
+        &self.delivery_control.pace
     }
 
     /// Records that a consumer group is still owed a message that it has failed, while its retry cannot be stored. The
@@ -125,7 +125,7 @@ impl<C: Connection> Broker<C> {
                  delete the offsets of {base} first"
             )
         } else if state.lanes.family_of(group).is_some_and(|family| {
-            family.base == group && self.gate.is_wanted_by_relatives(&family, group, name)
+            family.base == group && self.delivery_control.is_wanted_by_relatives(&family, group, name)
         }) {
             format!(
                 "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first"

@@ -184,7 +184,7 @@ impl<C: Connection> Broker<C> {
             Some(audience) => {
                 audience.parties.iter().filter_map(|party| party.filter(topic)).cloned().collect()
             }
-            None => self.gate.own_filters(group, topic),
+            None => self.delivery_control.own_filters(group, topic),
         };
         let has_unknown_reader =
             filters.is_empty() && self.offsets.readers.reads(Protocol::Pull, group, topic);

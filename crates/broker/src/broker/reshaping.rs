@@ -63,7 +63,7 @@ impl<C: Connection> Broker<C> {
         {
             return 0;
         }
-        let rivals = self.gate.rivals(group, topic);
+        let rivals = self.delivery_control.rivals(group, topic);
         let family = self.replica.state().lanes.family_of(group);
         let is_unwanted = |record: RecordView<'_>| {
             !rivals.iter().any(|rival| rival.wants(family.as_deref(), &record, &mut 0))
@@ -98,7 +98,7 @@ impl<C: Connection> Broker<C> {
         known
     }
 
-    /// Enters the broadcasting consumers that have started since the steward's last round.
+    /// Enters the broadcasting consumers that have started since the deploy task's last round.
     ///
     /// # Errors
     /// This member is not the leader, the table is full, or the change is not stored.

@@ -8,10 +8,10 @@ use raftmq_raft::Role;
 
 use super::Broker;
 use crate::clients::Connection;
+use crate::consume::deploy_task::{DeployTask, DeployTaskParts};
 use crate::consume::filter_history::FilterRecorder;
 use crate::consume::pop::PopTask;
 use crate::consume::start_marks::MarkWriter;
-use crate::consume::steward::{Steward, StewardParts};
 use crate::counters::tasks::Task;
 use crate::leader::{LeaderTask, Leadership, run_while_leading};
 use crate::observe::event_writer::EventWriter;
@@ -79,7 +79,7 @@ impl<C: Connection> Broker<C> {
     }
 
     async fn look_after_deployments(&self) {
-        let steward = Steward(StewardParts {
+        let deploy_task = DeployTask(DeployTaskParts {
             replica: &self.replica,
             clients: &self.clients,
             groups: &self.consumer_groups,
@@ -87,11 +87,11 @@ impl<C: Connection> Broker<C> {
             queues: &self.queues,
             retries: &self.retries,
             pops: &self.pop_service,
-            gate: &self.gate,
+            delivery_control: &self.delivery_control,
             traffic: &self.traffic,
             memory_bytes: self.memory_bytes,
         });
-        run_while_leading(&self.replica, &steward).await;
+        run_while_leading(&self.replica, &deploy_task).await;
     }
 
     async fn record_history(&self) {

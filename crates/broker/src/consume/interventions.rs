@@ -6,7 +6,7 @@ use raftmq_message::topic::{dlq_topic, retry_topic};
 
 use crate::clients::readers::Protocol;
 use crate::clients::{Audience, ConsumeType};
-use crate::consume::deploy::Gate;
+use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Backlog, is_bound, lease_of, light_backlog, lite_place};
 use crate::error::Error;
@@ -41,7 +41,7 @@ pub struct OffsetSkip {
 pub struct Intervention<'a> {
     pub(crate) replica: &'a Replica,
     pub(crate) offsets: &'a PendingOffsets,
-    pub(crate) gate: &'a Gate,
+    pub(crate) delivery_control: &'a DeliveryControl,
     pub(crate) group: &'a str,
     /// `None` if no consumer runs.
     pub(crate) audience: Option<Audience>,
@@ -242,7 +242,7 @@ impl Intervention<'_> {
         let Some(Audience { settings, parties, .. }) = &self.audience else { return false };
         let [party] = &parties[..] else { return false };
         settings.kind == ConsumeType::Passively
-            && self.gate.is_independent(self.group, topic)
+            && self.delivery_control.is_independent(self.group, topic)
             && party.filter(topic).is_some_and(|filter| !filter.matches_record(message, &mut 0))
     }
 }

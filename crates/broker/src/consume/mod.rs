@@ -10,13 +10,14 @@
 //! | `skips`, `filter_history` | record skipped ranges and changes of filters, for timelines |
 //! | [`interventions`] | whether an operator can skip a message, or deliver one again |
 //! | [`deploy`] | the rules for subscriptions that differ, lanes, rate limits and drained consumers |
-//! | `steward` | the leader's task that delivers what deployments and ended lanes leave |
+//! | `deploy_task` | the leader's task that delivers what deployments and ended lanes leave |
 //! | [`owed`] | the backlog and the retries of each consumer group |
 //! | `broadcasters` | the record of broadcasting consumers, which outlasts their connections |
 //! | `start_marks` | the consumers that have begun a queue after its deletion |
 
 pub(crate) mod broadcasters;
 pub mod deploy;
+pub(crate) mod deploy_task;
 pub mod filter_cache;
 pub(crate) mod filter_history;
 pub mod interventions;
@@ -28,4 +29,3 @@ pub mod pull;
 pub mod resets;
 mod skips;
 pub(crate) mod start_marks;
-pub(crate) mod steward;

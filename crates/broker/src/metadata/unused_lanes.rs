@@ -24,7 +24,7 @@ impl UnusedLanes {
         self.lanes.lock().clone()
     }
 
-    /// With other broker groups, the caller ends the idle lanes instead of the steward.
+    /// With other broker groups, the caller ends the idle lanes instead of the deploy task.
     pub fn set_other_groups(&self, exist: bool) {
         self.has_other_groups.store(exist, Ordering::Relaxed);
     }

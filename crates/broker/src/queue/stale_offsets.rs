@@ -87,7 +87,7 @@ impl GroupPlace<'_> {
         };
         let start = known.is_new_queue(self.queue_id).then(|| self.stored().start)?;
         if offset > start {
-            // The steward may just have moved the queue into the table.
+            // The deploy task may just have moved the queue into the table.
             let is_new = !broadcast_pulls.advance(&queue)
                 && broadcasters.get(&queue.name)?.is_new_queue(self.queue_id);
             return is_new.then_some(start);

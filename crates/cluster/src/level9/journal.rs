@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::journal_entry::entry_for;
 use super::missed_users::{MissedUsers, UserLag};
 use crate::brokers::{Brokers, Directory, RemoteMember};
-use crate::call::{Call, Decreed, JournalStep, Order};
-use crate::circle::Circle;
+use crate::call::{Call, HomeOutcome, JournalStep, Order};
+use crate::cluster_groups::ClusterGroups;
 use crate::fan_out::FanOut;
 use crate::member::Member;
 use crate::records::roster;
@@ -28,10 +28,10 @@ const REPEATING_TIME_MAX: Duration = Duration::from_secs(2);
 /// The logins of a broker group that returns wait this long for an answer of the home.
 pub(super) const HOME_PATIENCE: Duration = Duration::from_secs(1);
 
-impl Circle {
+impl ClusterGroups {
     /// Returns `None` if there is only one broker group.
     fn of_several(brokers: &Brokers) -> Option<Self> {
-        Some(Self::of(&brokers.node)).filter(|circle| circle.has_others)
+        Some(Self::of(&brokers.node)).filter(|cluster_groups| cluster_groups.has_others)
     }
 
     /// Without a layout, broker groups on other nodes may have another home, and then no journal is used.
@@ -72,30 +72,31 @@ async fn act_on_listed(fan_out: &FanOut<'_>, request: &Request) -> Result<Vec<(S
     let plain = Call::of(request.clone());
     let listed = directory.select(None)?;
     let is_recorded = entry_for(request, Vec::new(), &*brokers.node.settings).is_some();
-    let circle =
-        Circle::of_several(brokers).filter(|circle| is_recorded && circle.decides_for(brokers, &listed));
-    let Some(Circle { home, followers, is_scaled, .. }) = circle else {
+    let cluster_groups = ClusterGroups::of_several(brokers)
+        .filter(|cluster_groups| is_recorded && cluster_groups.decides_for(brokers, &listed));
+    let Some(ClusterGroups { home, followers, is_scaled, .. }) = cluster_groups else {
         return fan_out.execute(None, plain).await;
     };
     let names = listed.iter().map(|name| (*name).to_owned()).collect();
-    let decree = Call::Decree { request: Box::new(request.clone()), brokers: names };
-    let Decreed { result, step, followers: of_home } = match brokers.call(directory, &home, &decree).await {
-        Ok(decreed) => decreed,
-        Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
-            return Err(problem.kind.with(format!(
-                "{problem}. The outcome of your change is not known yet. The change will be applied \
+    let change_at_home = Call::ChangeAtHome { request: Box::new(request.clone()), brokers: names };
+    let HomeOutcome { result, step, followers: of_home } =
+        match brokers.call(directory, &home, &change_at_home).await {
+            Ok(home_outcome) => home_outcome,
+            Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
+                return Err(problem.kind.with(format!(
+                    "{problem}. The outcome of your change is not known yet. The change will be applied \
                  either to all broker groups or to none of them"
-            )));
-        }
-        Err(problem) if is_scaled => {
-            return Err(problem.kind.with(format!(
+                )));
+            }
+            Err(problem) if is_scaled => {
+                return Err(problem.kind.with(format!(
                 "{problem}. Changes for the whole cluster are possible only while the broker group {home} \
                  has a leader. To change only one broker group now, select that broker group with \
                  --broker"
             )));
-        }
-        Err(_) => return fan_out.execute(None, plain).await,
-    };
+            }
+            Err(_) => return fan_out.execute(None, plain).await,
+        };
     let followers = of_home.unwrap_or(followers);
     if step.is_none() && result.as_ref().is_err_and(|problem| problem.kind != ProblemKind::Exists) {
         return fan_out.combine(&plain, vec![(&home, result)]);
@@ -125,22 +126,24 @@ pub async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
     // A node that returns may have a copy of the layout from the time when its broker group was still being added.
     let layout = brokers.node.layout();
     let is_listed = layout.is_some_and(|layout| layout.live_groups().any(|(name, _)| name == broker));
-    let circle = Circle::of_several(brokers)
-        .filter(|circle| circle.followers.contains(broker) || is_listed && circle.home != broker);
+    let cluster_groups = ClusterGroups::of_several(brokers).filter(|cluster_groups| {
+        cluster_groups.followers.contains(broker) || is_listed && cluster_groups.home != broker
+    });
     let member = brokers.running(broker).filter(|member| member.can_follow_journal());
-    let Some((circle, member)) = circle.zip(member) else { return UserLag::Unconcerned };
+    let Some((cluster_groups, member)) = cluster_groups.zip(member) else { return UserLag::Unconcerned };
     let after = member.state().journal.followed();
     let directory = brokers.directory(false).await;
     let query = Call::UserChanges { after, needs_leader: true };
-    match timeout(HOME_PATIENCE, brokers.call::<MissedUsers>(&directory, &circle.home, &query)).await {
+    match timeout(HOME_PATIENCE, brokers.call::<MissedUsers>(&directory, &cluster_groups.home, &query)).await
+    {
         Ok(Ok(missed)) if missed.is_empty() => UserLag::UpToDate,
         Ok(Ok(missed)) => UserLag::Behind(missed),
         // The leader of the home runs an earlier release, which has no journal.
         Ok(Err(problem)) if problem.kind == ProblemKind::Refused => UserLag::UpToDate,
         _ => {
-            let of_home = ask_members_of_home(brokers, &directory, &circle, after);
+            let of_home = ask_members_of_home(brokers, &directory, &cluster_groups, after);
             let (missed, revisions) =
-                tokio::join!(biased; of_home, followed_revisions(brokers, &directory, &circle));
+                tokio::join!(biased; of_home, followed_revisions(brokers, &directory, &cluster_groups));
             let revision = revisions.into_iter().fold(missed.revision, u64::max);
             if revision > after {
                 UserLag::Behind(MissedUsers { revision, ..missed })
@@ -154,17 +157,18 @@ pub async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
 /// Returns the changes of users that any broker group with a leader has missed. The members of the home tell them, and so
 /// does what this node has `remembered`.
 pub async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>) -> MissedUsers {
-    let Some(mut circle) = Circle::of_several(brokers) else { return MissedUsers::default() };
+    let Some(mut cluster_groups) = ClusterGroups::of_several(brokers) else { return MissedUsers::default() };
     // This node's copy of the layout may be from the time when its broker group was still being added.
     let running = brokers.all_running().into_iter();
-    let following =
-        running.filter(|member| member.state().journal.followed() > 0 && member.name() != circle.home);
-    circle.followers.extend(following.map(|member| member.name().to_owned()));
+    let following = running
+        .filter(|member| member.state().journal.followed() > 0 && member.name() != cluster_groups.home);
+    cluster_groups.followers.extend(following.map(|member| member.name().to_owned()));
     // Only a slow name server may list the members of the home.
     let directory = brokers.latest_directory().await;
-    let revisions = followed_revisions(brokers, &directory, &circle).await;
+    let revisions = followed_revisions(brokers, &directory, &cluster_groups).await;
     let lowest = revisions.iter().copied().min();
-    let mut missed = ask_members_of_home(brokers, &directory, &circle, lowest.unwrap_or(u64::MAX)).await;
+    let mut missed =
+        ask_members_of_home(brokers, &directory, &cluster_groups, lowest.unwrap_or(u64::MAX)).await;
     missed.revision = revisions.into_iter().fold(missed.revision, u64::max);
     for known in remembered.into_iter().filter(|known| known.concerns(lowest.unwrap_or(0))) {
         missed.absorb(known);
@@ -176,27 +180,31 @@ pub async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>
 async fn ask_members_of_home(
     brokers: &Brokers,
     directory: &Directory,
-    circle: &Circle,
+    cluster_groups: &ClusterGroups,
     after: u64,
 ) -> MissedUsers {
     let query = Call::UserChanges { after, needs_leader: false };
-    let addresses = directory.addresses.get(&circle.home).into_iter().flatten();
+    let addresses = directory.addresses.get(&cluster_groups.home).into_iter().flatten();
     let remote = addresses.map(|address| RemoteMember { address: address.clone(), in_own_group: None });
     let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, &query)).collect();
-    if let Some(own) = brokers.running(&circle.home) {
+    if let Some(own) = brokers.running(&cluster_groups.home) {
         members.push(Box::pin(async move { Ok(own.execute(query).await) }));
     }
     let answers = join_all(members.into_iter().map(|answer| timeout(HOME_PATIENCE, answer))).await;
     let results = answers.into_iter().flatten().flatten().flat_map(|answer| answer.result);
-    let mut missed = MissedUsers { home: circle.home.clone(), ..MissedUsers::default() };
+    let mut missed = MissedUsers { home: cluster_groups.home.clone(), ..MissedUsers::default() };
     results.flat_map(serde_json::from_value).for_each(|known| missed.absorb(known));
     missed
 }
 
 /// Returns the revisions that the other broker groups have reached, as far as their leaders answer.
-async fn followed_revisions(brokers: &Brokers, directory: &Directory, circle: &Circle) -> Vec<u64> {
+async fn followed_revisions(
+    brokers: &Brokers,
+    directory: &Directory,
+    cluster_groups: &ClusterGroups,
+) -> Vec<u64> {
     let ask = |name| timeout(HOME_PATIENCE, brokers.call::<Option<u64>>(directory, name, &Call::Followed));
-    let answers = join_all(circle.followers.iter().map(String::as_str).map(ask)).await;
+    let answers = join_all(cluster_groups.followers.iter().map(String::as_str).map(ask)).await;
     answers.into_iter().flatten().flatten().flatten().collect()
 }
 
@@ -214,13 +222,15 @@ struct Progress {
 pub(crate) async fn repeat_missed_changes(brokers: &Brokers) {
     let mut progress = Progress::default();
     loop {
-        let circle = Circle::of_several(brokers);
-        let leader = circle
+        let cluster_groups = ClusterGroups::of_several(brokers);
+        let leader = cluster_groups
             .as_ref()
-            .and_then(|circle| brokers.running(&circle.home))
+            .and_then(|cluster_groups| brokers.running(&cluster_groups.home))
             .filter(|member| member.is_leader());
-        match circle.zip(leader) {
-            Some((circle, leader)) => Box::pin(progress.take_round(brokers, &circle, &leader)).await,
+        match cluster_groups.zip(leader) {
+            Some((cluster_groups, leader)) => {
+                Box::pin(progress.take_round(brokers, &cluster_groups, &leader)).await
+            }
             None => progress = Progress::default(),
         }
         sleep(brokers.node.world.clock.until_next_tick(ROUND_INTERVAL)).await;
@@ -228,7 +238,7 @@ pub(crate) async fn repeat_missed_changes(brokers: &Brokers) {
 }
 
 impl Progress {
-    async fn take_round(&mut self, brokers: &Brokers, circle: &Circle, leader: &Member) {
+    async fn take_round(&mut self, brokers: &Brokers, cluster_groups: &ClusterGroups, leader: &Member) {
         if leader.state().journal.announced().is_some()
             && let Err(problem) = leader.settle_journal().await
         {
@@ -241,8 +251,11 @@ impl Progress {
             followed.get(name).is_none_or(|known| *known < settled)
         };
         let is_check = self.rounds.is_multiple_of(ROUNDS_PER_CHECK);
-        let mut asked: Vec<_> =
-            circle.followers.iter().filter(|name| is_check || is_behind(&self.followed, name)).collect();
+        let mut asked: Vec<_> = cluster_groups
+            .followers
+            .iter()
+            .filter(|name| is_check || is_behind(&self.followed, name))
+            .collect();
         // After the upgrade, only a broker group from an earlier backup needs the journal.
         let is_upgraded = leader.records(|set| roster::is_upgraded(set, leader.name()));
         asked.retain(|name| !is_upgraded || leader.records(|set| roster::is_seeded(set, name)));
@@ -256,7 +269,12 @@ impl Progress {
         }
         if !is_upgraded {
             leader.set_behind(
-                circle.followers.iter().filter(|name| is_behind(&self.followed, name)).cloned().collect(),
+                cluster_groups
+                    .followers
+                    .iter()
+                    .filter(|name| is_behind(&self.followed, name))
+                    .cloned()
+                    .collect(),
             );
         }
     }

@@ -18,7 +18,7 @@ pub enum UserLag {
 
 /// The answer to the question which changes of users a member has missed before its start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Testimony {
+pub enum MissedUsersAnswer {
     /// The cluster has no broker group that could serve while the home is down.
     Unneeded,
     Given(MissedUsers),

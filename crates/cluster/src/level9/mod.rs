@@ -17,6 +17,6 @@ mod witnesses;
 pub(crate) use journal::{act_everywhere, repeat_missed_changes};
 pub use journal::{missed_by_any_group, user_lag};
 pub use journal_entry::{ChangedUsers, Content, RecordedChange, SETTING_SUBJECT, entry_for};
-pub use missed_users::{MissedUsers, Testimony, UserLag};
+pub use missed_users::{MissedUsers, MissedUsersAnswer, UserLag};
 pub(crate) use upgrade::{end_journal, finish_upgrade};
 pub use witnesses::hear_witnesses;

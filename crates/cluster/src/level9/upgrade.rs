@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use super::journal::HOME_PATIENCE;
 use crate::brokers::Brokers;
 use crate::call::Call;
-use crate::circle::Circle;
+use crate::cluster_groups::ClusterGroups;
 use crate::layout::Membership;
 use crate::member::Member;
 use crate::records::{Reach, roster, unavailable};
@@ -16,18 +16,19 @@ use crate::records::{Reach, roster, unavailable};
 /// Returns true if the cluster uses records. The leader of the home decides that, as soon as all broker groups can store them and
 /// have reached the end of the journal.
 pub(crate) async fn end_journal(brokers: &Brokers, leader: &Member) -> Result<bool, Problem> {
-    let circle = Circle::of(&brokers.node);
+    let cluster_groups = ClusterGroups::of(&brokers.node);
     let recorder = leader.recorder();
     let journal = &leader.state().journal;
-    if leader.records(|set| roster::is_upgraded(set, &circle.home)) {
+    if leader.records(|set| roster::is_upgraded(set, &cluster_groups.home)) {
         return Ok(true);
     }
     // A restored layout knows broker groups that have no nodes yet, and these may have missed entries.
     let end = journal.followed();
     let has_absent = brokers.node.layout().is_some_and(|layout| {
-        layout.live_groups().any(|(name, _)| !circle.contains(name) && !layout.is_inheriting(name))
+        layout.live_groups().any(|(name, _)| !cluster_groups.contains(name) && !layout.is_inheriting(name))
     });
-    if circle.home != leader.name() || !recorder.is_enabled() || has_absent || !leader.follows_users() {
+    if cluster_groups.home != leader.name() || !recorder.is_enabled() || has_absent || !leader.follows_users()
+    {
         return Ok(false);
     }
     let directory = brokers.directory(false).await;
@@ -39,7 +40,8 @@ pub(crate) async fn end_journal(brokers: &Brokers, leader: &Member) -> Result<bo
                 .await
                 .is_ok_and(|followed| followed >= Some(end))
     };
-    let answers = join_all(circle.followers.iter().map(|name| timeout(HOME_PATIENCE, is_ready(name)))).await;
+    let answers =
+        join_all(cluster_groups.followers.iter().map(|name| timeout(HOME_PATIENCE, is_ready(name)))).await;
     if answers.iter().any(|answer| *answer != Ok(true))
         || journal.announced().is_some()
         || journal.followed() != end
@@ -47,9 +49,10 @@ pub(crate) async fn end_journal(brokers: &Brokers, leader: &Member) -> Result<bo
         return Ok(false);
     }
     let version = recorder.next_version();
-    let entries =
-        circle.all().flat_map(|name| [roster::entry(name, version), roster::seeded(name, version, 0)]);
-    let records = entries.chain([roster::upgrade(&circle.home, version)]).collect();
+    let entries = cluster_groups
+        .all()
+        .flat_map(|name| [roster::entry(name, version), roster::seeded(name, version, 0)]);
+    let records = entries.chain([roster::upgrade(&cluster_groups.home, version)]).collect();
     recorder.note(records).await.map_err(unavailable)?;
     Ok(true)
 }
@@ -57,7 +60,8 @@ pub(crate) async fn end_journal(brokers: &Brokers, leader: &Member) -> Result<bo
 /// Finishes the upgrade of a restored broker group, once it has reached the end of the journal.
 pub(crate) async fn finish_upgrade(brokers: &Brokers, leader: &Member) -> Result<(), Problem> {
     let directory = brokers.directory(false).await;
-    let end: Option<u64> = brokers.call(&directory, &Circle::of(&brokers.node).home, &Call::Followed).await?;
+    let end: Option<u64> =
+        brokers.call(&directory, &ClusterGroups::of(&brokers.node).home, &Call::Followed).await?;
     if leader.can_follow_journal() && Some(leader.state().journal.followed()) < end {
         return Ok(());
     }

@@ -9,26 +9,26 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::journal::HOME_PATIENCE;
-use super::missed_users::{MissedUsers, Testimony};
+use super::missed_users::{MissedUsers, MissedUsersAnswer};
 use crate::brokers::Brokers;
 use crate::call::Call;
 
 /// Asks the leader of the home, and otherwise the other witnesses, which changes of users a member of this node has missed.
-pub async fn hear_witnesses(brokers: &Brokers, broker: &str) -> Testimony {
+pub async fn hear_witnesses(brokers: &Brokers, broker: &str) -> MissedUsersAnswer {
     // Without a layout, all broker groups run on the same nodes, so one that has a leader finds a majority of the home.
     let layout = brokers.node.layout().filter(|layout| layout.live_groups().count() > 1);
-    let Some(layout) = layout else { return Testimony::Unneeded };
+    let Some(layout) = layout else { return MissedUsersAnswer::Unneeded };
     let home = layout.home.as_str();
     let after = brokers.running(broker).map_or(u64::MAX, |member| member.state().journal.followed());
     let directory = brokers.directory(false).await;
-    let of_leader = Call::Testimony { after, needs_leader: true };
+    let of_leader = Call::MissedUsers { after, needs_leader: true };
     let ask_leader = async |name: &str| {
         timeout(HOME_PATIENCE, brokers.call::<MissedUsers>(&directory, name, &of_leader)).await.ok()?.ok()
     };
     let mut missed = MissedUsers { home: home.to_owned(), ..MissedUsers::default() };
     if let Some(known) = ask_leader(home).await {
         // A member of the home gets its users from that leader.
-        return Testimony::Given(if broker == home { missed } else { known });
+        return MissedUsersAnswer::Given(if broker == home { missed } else { known });
     }
     let answers: Vec<_> = if broker == home {
         let others = layout.live_groups().map(|(name, _)| name.as_str()).filter(|name| *name != home);
@@ -37,10 +37,10 @@ pub async fn hear_witnesses(brokers: &Brokers, broker: &str) -> Testimony {
         ask_own_group(brokers, broker, after).await
     };
     if answers.is_empty() {
-        return Testimony::Missing;
+        return MissedUsersAnswer::Missing;
     }
     answers.into_iter().for_each(|known| missed.absorb(known));
-    Testimony::Given(missed)
+    MissedUsersAnswer::Given(missed)
 }
 
 /// Returns the answers of the other members of a broker group. They name only the changes that the broker group lacks, so they
@@ -50,7 +50,7 @@ async fn ask_own_group(brokers: &Brokers, broker: &str, after: u64) -> Vec<Misse
         return Vec::new();
     };
     let status = own.status();
-    let query = Call::Testimony { after, needs_leader: false };
+    let query = Call::MissedUsers { after, needs_leader: false };
     let others = status.members.iter().filter(|member| member.id != status.node_id);
     let answers =
         join_all(others.map(|member| timeout(HOME_PATIENCE, own.ask(member.id, query.to_command())))).await;

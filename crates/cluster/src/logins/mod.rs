@@ -3,10 +3,10 @@
 //! | module | content |
 //! |---|---|
 //! | `rule` | the decision, as a pure function of what the node knows |
-//! | `hearsay` | collects the records that other broker groups have about users |
+//! | `peer_records` | collects the records that other broker groups have about users |
 
-mod hearsay;
+mod peer_records;
 mod rule;
 
-pub use hearsay::{Hearing, Hearsay, is_home, needs_witness};
+pub use peer_records::{Hearing, PeerUserRecords, is_home, needs_witness};
 pub use rule::{Knowledge, Logins, Standing};

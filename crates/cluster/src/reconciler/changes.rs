@@ -12,7 +12,7 @@ use super::apply::{is_temporary, is_valid};
 use super::exchange::Peers;
 use super::namesakes::judging_alone;
 use crate::call::{Call, Recorded};
-use crate::circle::Circle;
+use crate::cluster_groups::ClusterGroups;
 use crate::fan_out::FanOut;
 use crate::level9;
 use crate::records::definitions::Values;
@@ -58,15 +58,16 @@ pub async fn act_everywhere(
     let FanOut { brokers, directory, .. } = fan_out;
     let plain = Call::of(request.clone());
     let listed = directory.select(None)?;
-    let circle = Circle::of(&brokers.node);
-    let own = brokers.running(&circle.home).filter(|_| listed.len() == 1 && !circle.has_others);
+    let cluster_groups = ClusterGroups::of(&brokers.node);
+    let own =
+        brokers.running(&cluster_groups.home).filter(|_| listed.len() == 1 && !cluster_groups.has_others);
     let is_alone = own.is_some_and(|own| !own.knows_others());
     if !changes_users(request) && (is_alone || Values::of_any(request, 0, &*brokers.node.settings).is_none())
     {
         return fan_out.execute(None, plain).await;
     }
     let Some((writer, Recorded { result, records, expected })) =
-        find_writer(fan_out, &circle, request).await?
+        find_writer(fan_out, &cluster_groups, request).await?
     else {
         return Box::pin(level9::act_everywhere(fan_out, request)).await;
     };
@@ -98,7 +99,7 @@ pub async fn act_everywhere(
     }
     let is_late = |(name, result): &&(&str, Result<Value, Problem>)| {
         is_recorded(name)
-            && (expected.contains(*name) || circle.contains(name))
+            && (expected.contains(*name) || cluster_groups.contains(name))
             && result.as_ref().is_err_and(is_temporary)
     };
     let late: Vec<_> = results.iter().filter(is_late).map(|(name, _)| *name).collect();
@@ -109,11 +110,11 @@ pub async fn act_everywhere(
 /// was never scaled. Returns `None` while the cluster uses the journal.
 async fn find_writer(
     fan_out: &FanOut<'_>,
-    circle: &Circle,
+    cluster_groups: &ClusterGroups,
     request: &Request,
 ) -> Result<Option<(String, Recorded)>, Problem> {
-    let home = circle.home.as_str();
-    let needs_home = circle.can_outlive_home();
+    let home = cluster_groups.home.as_str();
+    let needs_home = cluster_groups.can_outlive_home();
     let others = fan_out.directory.select(None)?.into_iter();
     let others = others.filter(|name| *name != home && (!needs_home || is_revocation(request)));
     let namesakes = judging_alone(fan_out, request).await;
@@ -164,7 +165,7 @@ pub async fn forget_separate_group(
     if !retire.preview {
         let records = vec![roster::service(broker, own.recorder().next_version(), false)];
         let news = Call::Reconcile { writer: own.name().to_owned(), records };
-        brokers.call::<Value>(directory, &peers.circle.home, &news).await?;
+        brokers.call::<Value>(directory, &peers.cluster_groups.home, &news).await?;
     }
     Ok(Some(LayoutPlan {
         message: if retire.preview {
@@ -181,11 +182,12 @@ pub async fn forget_separate_group(
 
 /// Names the broker groups that have missed changes, as the leader of the home sees them.
 pub async fn behind_findings(fan_out: &FanOut<'_>, with_leader: &[&str]) -> Result<Vec<Finding>, Problem> {
-    let circle = Circle::of(&fan_out.brokers.node);
-    if !circle.has_others || !with_leader.contains(&circle.home.as_str()) {
+    let cluster_groups = ClusterGroups::of(&fan_out.brokers.node);
+    if !cluster_groups.has_others || !with_leader.contains(&cluster_groups.home.as_str()) {
         return Ok(Vec::new());
     }
-    let behind: Vec<String> = fan_out.brokers.call(&fan_out.directory, &circle.home, &Call::Behind).await?;
+    let behind: Vec<String> =
+        fan_out.brokers.call(&fan_out.directory, &cluster_groups.home, &Call::Behind).await?;
     let finding = |broker: String| {
         let text = tr!("layout-finding-changes-missed", broker);
         let remedy = tr!("layout-finding-changes-missed-remedy");

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::brokers::{Brokers, Directory};
 use crate::call::{Call, Cursor, RecordQuery, SignedPage};
-use crate::circle::Circle;
+use crate::cluster_groups::ClusterGroups;
 use crate::member::Member;
 use crate::records::encoding::{decode, encode};
 use crate::records::roster;
@@ -83,7 +83,7 @@ pub fn page_of(member: &Member, query: &RecordQuery) -> Result<SignedPage, Probl
 pub(crate) struct Peers<'a> {
     pub(crate) brokers: &'a Brokers,
     pub(crate) directory: Directory,
-    pub(crate) circle: Circle,
+    pub(crate) cluster_groups: ClusterGroups,
     /// The time at which this node's data was restored as a copy. A copy and its original exchange nothing.
     copied_ms: Option<u64>,
 }
@@ -96,19 +96,19 @@ impl<'a> Peers<'a> {
     pub(crate) fn listed_in(brokers: &'a Brokers, directory: Directory) -> Self {
         let copies = brokers.all_running().into_iter().filter(Member::is_copy);
         let copied_ms = copies.filter_map(|member| member.restored_ms()).map(i64::cast_unsigned).min();
-        Self { brokers, directory, circle: Circle::of(&brokers.node), copied_ms }
+        Self { brokers, directory, cluster_groups: ClusterGroups::of(&brokers.node), copied_ms }
     }
 
     /// Returns the broker groups that can be asked, including this node's own.
     pub(crate) fn listed(&self) -> impl Iterator<Item = &str> {
         let names = self.directory.addresses.keys().map(String::as_str);
-        names.filter(|name| self.copied_ms.is_none() || self.circle.contains(name))
+        names.filter(|name| self.copied_ms.is_none() || self.cluster_groups.contains(name))
     }
 
     /// Returns the broker groups for which a change of the whole cluster is meant.
     pub(crate) fn known(&self, set: &RecordSet) -> BTreeSet<String> {
         let mut names = roster::names(set);
-        names.extend(self.listed().chain(self.circle.all()).map(str::to_owned));
+        names.extend(self.listed().chain(self.cluster_groups.all()).map(str::to_owned));
         names.extend(
             self.brokers
                 .node
@@ -171,6 +171,6 @@ impl<'a> Peers<'a> {
         }
         let page: Page = decode(&STANDARD.decode(content).ok()?)?;
         let is_copy = page.next.group_id.parse().is_ok_and(GroupId::is_copy);
-        (page.broker == broker && (!is_copy || self.circle.contains(broker))).then_some(page)
+        (page.broker == broker && (!is_copy || self.cluster_groups.contains(broker))).then_some(page)
     }
 }

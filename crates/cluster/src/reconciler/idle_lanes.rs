@@ -8,13 +8,13 @@ use raftmq_broker::metadata::Disuse;
 use super::changes::act_everywhere;
 use crate::brokers::Brokers;
 use crate::call::Call;
-use crate::circle::Circle;
+use crate::cluster_groups::ClusterGroups;
 use crate::fan_out::FanOut;
 use crate::member::Member;
 
 /// A broker group without a leader keeps all lanes, because it may have their consumers.
 pub(crate) async fn end_idle_lanes(brokers: &Brokers, leader: &Member) -> Result<(), Problem> {
-    let has_others = Circle::of(&brokers.node).has_others || leader.knows_others();
+    let has_others = ClusterGroups::of(&brokers.node).has_others || leader.knows_others();
     leader.unused_lanes().set_other_groups(has_others);
     let mut idle = leader.unused_lanes().all();
     idle.retain(|_, disuse| *disuse == Disuse::Idle);
@@ -27,7 +27,8 @@ pub(crate) async fn end_idle_lanes(brokers: &Brokers, leader: &Member) -> Result
             Ok(used) => idle.retain(|lane, _| !used.contains(lane)),
             // RocketMQ has no lanes. A broker group of this cluster with an earlier release may use any.
             Err(problem)
-                if problem.kind == ProblemKind::Refused && !Circle::of(&brokers.node).contains(name) => {}
+                if problem.kind == ProblemKind::Refused
+                    && !ClusterGroups::of(&brokers.node).contains(name) => {}
             Err(problem) => return Err(problem),
         }
     }

@@ -19,7 +19,7 @@ use super::forgotten::missed_records;
 use super::seeding::seed;
 use crate::brokers::Brokers;
 use crate::call::{Call, Cursor, RecordQuery, Recorded};
-use crate::circle::Circle;
+use crate::cluster_groups::ClusterGroups;
 use crate::level9;
 use crate::member::Member;
 use crate::records::definitions::{FURTHER_CREATION, Values};
@@ -77,7 +77,7 @@ impl Reconciler<'_> {
             return self.finish_upgrade_if_restored().await;
         }
         let is_alone = !member.knows_others()
-            && !Circle::of(&brokers.node).has_others
+            && !ClusterGroups::of(&brokers.node).has_others
             && (member.restored_ms().is_none() || member.is_copy());
         let searches = memory.searched_at.lock().is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL);
         if is_alone && !searches {
@@ -88,8 +88,8 @@ impl Reconciler<'_> {
         self.merge_all(&peers, searches).await?;
         self.report_service(&peers).await?;
         let applied = self.apply_pending().await;
-        if peers.circle.home == member.name() && level9::end_journal(brokers, member).await? {
-            member.set_behind(self.behind(&peers.circle, version));
+        if peers.cluster_groups.home == member.name() && level9::end_journal(brokers, member).await? {
+            member.set_behind(self.behind(&peers.cluster_groups, version));
             self.seed_groups_of_settings(&peers).await?;
         }
         if searches && (!is_alone || member.records(|set| roster::is_upgraded(set, member.name()))) {
@@ -104,11 +104,13 @@ impl Reconciler<'_> {
         recorder.enter(recorder.next_version()).await.map_err(unavailable)?;
         let silent = recorder.read(|set| roster::without_records(set, u64::MAX));
         let is_asked = |name: &&str| {
-            *name != recorder.broker && (searches || !silent.contains(*name) || peers.circle.contains(name))
+            *name != recorder.broker
+                && (searches || !silent.contains(*name) || peers.cluster_groups.contains(name))
         };
         join_all(peers.listed().filter(is_asked).map(|name| self.merge_from(peers, name))).await;
         let known = recorder.read(roster::names);
-        let new = peers.listed().filter(|name| !known.contains(*name) && !peers.circle.contains(name));
+        let new =
+            peers.listed().filter(|name| !known.contains(*name) && !peers.cluster_groups.contains(name));
         let sightings: Vec<_> = new.map(|name| roster::sighting(name, recorder.next_version())).collect();
         recorder.note(sightings).await.map_err(unavailable)
     }
@@ -190,7 +192,7 @@ impl Reconciler<'_> {
     }
 
     /// Returns the broker groups that have not applied some record up to `version`.
-    fn behind(&self, circle: &Circle, version: u64) -> Vec<String> {
+    fn behind(&self, cluster_groups: &ClusterGroups, version: u64) -> Vec<String> {
         let is_behind = |name: &&String| {
             let applied =
                 self.memory.peers.lock().get(*name).and_then(|peer| peer.applied_version).unwrap_or(0);
@@ -204,7 +206,7 @@ impl Reconciler<'_> {
                     })
                 })
         };
-        circle.followers.iter().filter(is_behind).cloned().collect()
+        cluster_groups.followers.iter().filter(is_behind).cloned().collect()
     }
 
     fn has_merged(&self, name: &str) -> bool {
@@ -219,7 +221,7 @@ impl Reconciler<'_> {
     }
 
     async fn seed_groups_of_settings(&self, peers: &Peers<'_>) -> Result<(), Problem> {
-        for name in &peers.circle.followers {
+        for name in &peers.cluster_groups.followers {
             if self.has_merged(name) && !self.member.records(|set| roster::is_seeded(set, name)) {
                 self.seed(name, None).await?;
             }
@@ -252,7 +254,7 @@ impl Reconciler<'_> {
         for name in peers.listed().filter(|name| *name != self.member.name()) {
             let pages =
                 peers.fetch(name, RecordQuery { is_for_logins: true, ..RecordQuery::default() }).await;
-            let upgrade = SubjectKind::Upgrade.named(&peers.circle.home);
+            let upgrade = SubjectKind::Upgrade.named(&peers.cluster_groups.home);
             if pages.iter().flat_map(|page| &page.records).any(|record| record.subject == upgrade) {
                 return level9::finish_upgrade(self.brokers, self.member).await;
             }
@@ -284,8 +286,10 @@ impl Reconciler<'_> {
             false => Ok(()),
         })?;
         let recorder = member.recorder();
-        let new =
-            peers.circle.all().filter(|name| member.records(|set| roster::entered_at(set, name)).is_none());
+        let new = peers
+            .cluster_groups
+            .all()
+            .filter(|name| member.records(|set| roster::entered_at(set, name)).is_none());
         let entries: Vec<_> = new.map(|name| roster::entry(name, recorder.next_version())).collect();
         recorder.note(entries).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
         let brokers_of = |peers: &Peers<'_>| &(&member.records(|set| peers.known(set)) | &listed) - &except;

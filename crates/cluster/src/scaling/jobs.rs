@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::home::Home;
 use super::shapes::Shapes;
-use crate::call::{AddedQueues, Call, Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
+use crate::call::{AddedQueues, Call, HandoverBatch, HandoverItem, Laggard, Remains, UnreadLiteTopic};
 use crate::layout::{Aim, Job, JobReport, Phase, Reshape};
 use crate::records::roster;
 
@@ -182,15 +182,15 @@ impl Home<'_> {
         let before = obstacle(from, self.call(from, &Call::Remains).await?);
         let deadline = Instant::now() + COPYING_TIME_MAX;
         let mut has_copied = false;
-        while let Some(cargo) = self.call::<Option<Cargo>>(from, &Call::NextCargo).await? {
+        while let Some(batch) = self.call::<Option<HandoverBatch>>(from, &Call::NextHandoverBatch).await? {
             has_copied = true;
-            self.ship(reshape, from, heir, cargo).await?;
+            self.ship(reshape, from, heir, batch).await?;
             if Instant::now() >= deadline {
                 break;
             }
         }
         // A consumer's failure turns a lag into a retry, and a commit turns a transaction into a lag. So the broker group is
-        // empty only if nothing was found before, during and after the search for cargo.
+        // empty only if nothing was found before, during and after the search for a batch.
         let waits_for = match before {
             Some(obstacle) => Some(obstacle),
             None if has_copied => Some(tr_all!("layout-wait-copies")),
@@ -200,14 +200,20 @@ impl Home<'_> {
     }
 
     /// Copies each message to a broker group that takes the sends of its topic, and records that on the old broker group.
-    async fn ship(&self, reshape: &Reshape, from: &str, heir: &String, cargo: Cargo) -> Result<(), Problem> {
-        let Cargo { group_id, topic, queue_id, next_offset, items, definitions } = cargo;
+    async fn ship(
+        &self,
+        reshape: &Reshape,
+        from: &str,
+        heir: &String,
+        batch: HandoverBatch,
+    ) -> Result<(), Problem> {
+        let HandoverBatch { group_id, topic, queue_id, next_offset, items, definitions } = batch;
         let source = format!("{from} {group_id} {topic} {queue_id}");
         let origins: BTreeSet<_> = items.iter().map(|item| item.origin.clone()).collect();
         let mut others = reshape.brokers.clone();
         others.retain(|broker| broker != from && !origins.is_empty());
         let shapes = self.shapes(&others, origins.into_iter().collect()).await?;
-        let mut by_broker = BTreeMap::<_, Vec<CargoItem>>::new();
+        let mut by_broker = BTreeMap::<_, Vec<HandoverItem>>::new();
         for item in items {
             let of_origin = shapes.get(&item.origin).filter(|shapes| shapes.before(heir) == 0);
             let broker = of_origin.and_then(first_broker).unwrap_or(heir);
@@ -220,7 +226,8 @@ impl Home<'_> {
             )
             .await?;
         }
-        self.tell(from, Call::ConfirmCargo(HandoverCommand::Copied { topic, queue_id, next_offset })).await
+        self.tell(from, Call::ConfirmHandoverBatch(HandoverCommand::Copied { topic, queue_id, next_offset }))
+            .await
     }
 }
 

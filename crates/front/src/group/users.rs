@@ -11,7 +11,7 @@ use raftmq_access::{
 use raftmq_broker::Error;
 use raftmq_broker::leader::{Entry, Leadership};
 use raftmq_broker::state::{Subject, SubjectKind, UserCommand, Users};
-use raftmq_cluster::logins::Hearsay;
+use raftmq_cluster::logins::PeerUserRecords;
 use raftmq_cluster::records::{Named, Reach, UserChange, View, roster};
 use raftmq_message::record::RecordView;
 use raftmq_raft::{CHANGE_BYTES_MAX, Change, Purpose};
@@ -422,7 +422,7 @@ impl UserTurn<'_> {
         let Some(brokers) = self.context.process.brokers() else { return Ok(false) };
         let found = self.context.look_up_users().await;
         let name = &self.context.config.broker_name;
-        let mut heard = Hearsay::default();
+        let mut heard = PeerUserRecords::default();
         Box::pin(heard.hear(&brokers, name)).await;
         let restored = self.directory();
         // The users keep their date, so that they are still compared with the broker groups that answer later.

@@ -31,7 +31,7 @@ use crate::remoting::forwarding::{RequestForwarder, forward_alone};
 use crate::remoting::hand_backs::{self, Keeper, SendBackWatch};
 use crate::remoting::handlers::send_batch::SendBatch;
 use crate::remoting::request_dispatcher::RequestDispatcher;
-use crate::remoting::request_journal::RequestJournal;
+use crate::remoting::request_recorder::RequestRecorder;
 use crate::reply::Refusal;
 
 /// Reason why the broker closes a connection.
@@ -87,7 +87,7 @@ pub(crate) fn spawn_connection(
         send_backs: SendBackWatch::default(),
         is_new: inherited.is_none(),
         other_protocol: None,
-        journal: None,
+        recorder: None,
         reset_on_restart: None,
         input_claim: None,
         has_refused: false,
@@ -113,7 +113,7 @@ struct Connection {
     /// Set if the client does not speak the remoting protocol.
     other_protocol: Option<OtherProtocol>,
     /// Records the client's requests. Set if the next broker process should resume the connection after this one is killed.
-    journal: Option<RequestJournal>,
+    recorder: Option<RequestRecorder>,
     /// Set if the next broker process should reset the connection after this one is killed.
     reset_on_restart: Option<PreservedConnection>,
     /// The bytes of a partly received request.
@@ -151,9 +151,9 @@ impl Connection {
     ) -> Result<(), ConnectionError> {
         let mut input = BytesMut::new();
         if let Some(inherited) = inherited {
-            let (journal, partial_frame) =
-                RequestJournal::resume(inherited, &self.channel, &mut reader).await?;
-            (self.journal, input) = (Some(journal), partial_frame);
+            let (recorder, partial_frame) =
+                RequestRecorder::resume(inherited, &self.channel, &mut reader).await?;
+            (self.recorder, input) = (Some(recorder), partial_frame);
         }
         // The time by which the partly received request in `input` has to be complete.
         let mut deadline = None;
@@ -177,8 +177,8 @@ impl Connection {
                 let rest = std::mem::replace(&mut input, buffers::take_buffer());
                 input.extend_from_slice(&rest);
             }
-            let read = match &mut self.journal {
-                Some(journal) => journal.peek(&mut reader, &mut input).await?,
+            let read = match &mut self.recorder {
+                Some(recorder) => recorder.peek(&mut reader, &mut input).await?,
                 None => {
                     input.reserve(READ_BYTES_MAX);
                     reader.read_buf(&mut input).await?
@@ -196,8 +196,8 @@ impl Connection {
             let unhandled = input.len();
             self.handle_input(&mut input).await?;
             deadline = deadline.filter(|_| input.len() == unhandled);
-            if let Some(journal) = &mut self.journal {
-                journal.finish_read(&mut reader, &input).await?;
+            if let Some(recorder) = &mut self.recorder {
+                recorder.finish_read(&mut reader, &input).await?;
             }
             if input.len() < PARTIAL_REQUEST_COPY_BYTES_MAX {
                 let rest = BytesMut::from(&input[..]);
@@ -270,14 +270,14 @@ impl Connection {
             let raw_frame = self.forwarder.is_some().then(|| frame.clone());
             let command = Command::decode(frame)?;
             if std::mem::take(&mut self.is_new) {
-                if RequestJournal::is_needed_for(&command) {
-                    self.journal = RequestJournal::start(&self.channel);
+                if RequestRecorder::is_needed_for(&command) {
+                    self.recorder = RequestRecorder::start(&self.channel);
                 } else {
                     self.reset_on_restart = self.channel.preserve_until_reset();
                 }
             }
-            if let Some(journal) = &mut self.journal {
-                journal.record(&command, input.len());
+            if let Some(recorder) = &mut self.recorder {
+                recorder.record(&command, input.len());
             }
             if command.is_response() {
                 self.channel.calls.complete(command);

@@ -11,7 +11,7 @@
 //! | `leader_replies` | reads a leader's answers as fast as their client does |
 //! | `repeated_key` | sends that share a unique key on purpose |
 //! | `request_dispatcher` | execution of one client's requests |
-//! | `request_journal` | record of requests, so that a restarted broker can answer them |
+//! | `request_recorder` | record of requests, so that a restarted broker can answer them |
 //! | `requests` | table of all request codes and their handlers |
 //! | `send_dispatcher` | execution of one client's sends |
 
@@ -24,6 +24,6 @@ pub(crate) mod handlers;
 mod leader_replies;
 mod repeated_key;
 pub(crate) mod request_dispatcher;
-pub(crate) mod request_journal;
+pub(crate) mod request_recorder;
 pub(crate) mod requests;
 pub(crate) mod send_dispatcher;

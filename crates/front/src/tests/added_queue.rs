@@ -118,7 +118,7 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     let _first = deploy("first", ConsumeFromWhere::FirstOffset, ConsumeType::Passively).await;
     let _time = deploy("time", ConsumeFromWhere::Timestamp, ConsumeType::Passively).await;
     let [mut puller, old] = deploy("pull", ConsumeFromWhere::LastOffset, ConsumeType::Actively).await;
-    // The steward goes through the consumer groups in the order of their names, so this one comes last.
+    // The deploy task goes through the consumer groups in the order of their names, so this one comes last.
     let _last = deploy("z", ConsumeFromWhere::LastOffset, ConsumeType::Passively).await;
     f.wait_until(|f| f.state.offsets.get("z", "T", 1).is_some()).await;
     for group in ["first", "time", "pull"] {

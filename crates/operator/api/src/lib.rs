@@ -1,5 +1,5 @@
 //! The queries and actions that the HTTP API, the web UI and the command line share. This crate only describes them, and
-//! `raftmq-admin` executes them.
+//! `raftmq-service` executes them.
 //!
 //! An *operation* is a struct with its parameters. The struct is also the operation's flags, its form and its schema, and its
 //! comments are the help. A *broker* is a broker group, as in RocketMQ's routes, and a *group* is a consumer group.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use super::entry::{AFTER_REMOVAL, ChildState, ChildUnit, Entry, Links, decode};
 use crate::error::{StoreError, UnreadableReason};
-use crate::files::journal::Journal;
+use crate::files::change_log::ChangeLog;
 
-/// Is told of a corrupt journal, which only a rebuild of the views repairs.
+/// Is told of a corrupt change log, which only a rebuild of the views repairs.
 pub(crate) type CorruptionListener = Box<dyn Fn(&StoreError) + Send + Sync>;
 
-/// A child as it was at one moment. Its reads fail if the journal is corrupt, or if they would have to wait
+/// A child as it was at one moment. Its reads fail if the change log is corrupt, or if they would have to wait
 /// for the disk and `may_block` is false.
 #[derive(Clone)]
 pub struct ChildQueue<'a> {
@@ -22,12 +22,12 @@ pub struct ChildQueue<'a> {
     pub(super) state: ChildState,
     /// Messages below this physical offset have expired.
     pub(super) expired_end: u64,
-    pub(super) journal: Arc<Journal>,
+    pub(super) change_log: Arc<ChangeLog>,
     pub(super) on_corruption: Option<&'a CorruptionListener>,
 }
 
 impl ChildQueue<'_> {
-    /// Returns the offsets without reading the journal. The first ones may have expired.
+    /// Returns the offsets without reading the change log. The first ones may have expired.
     pub fn offsets(&self) -> Range<u64> {
         let ChildState { first, end, last_physical, .. } = self.state;
         if last_physical < self.expired_end { end..end } else { first..end }
@@ -116,9 +116,9 @@ impl ChildQueue<'_> {
         Ok(first)
     }
 
-    /// Returns the unit at a position of the journal, unless it has expired.
+    /// Returns the unit at a position of the change log, unless it has expired.
     fn read(&self, position: u64, may_block: bool) -> Result<Option<(ChildUnit, Links)>, UnreadableReason> {
-        let read = self.journal.read(position, may_block, |mut bytes| match decode(&mut bytes)? {
+        let read = self.change_log.read(position, may_block, |mut bytes| match decode(&mut bytes)? {
             Entry::Unit { unit, links, .. } => Some((unit, links)),
             _ => None,
         });

@@ -1,6 +1,6 @@
-//! Changes the children, and records each change in the journal.
+//! Changes the children, and records each change in the change log.
 //!
-//! A start replays the journal. So that it need not read all of it, a *recital* writes every child again, a
+//! A start replays the change log. So that it need not read all of it, a *recital* writes every child again, a
 //! few with each batch. The replay then begins where the last complete recital began.
 
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use super::entry::{ChildState, ChildUnit, Entry, decode, encode};
 use super::families::{FIRST_CHILD_ID, Families, NO_PARENT};
 use super::slots::Child;
 use crate::error::StoreError;
-use crate::files::journal::Journal;
+use crate::files::change_log::ChangeLog;
 use crate::views::arrivals::Arrival;
 
-/// The recital writes one child for this many changes. More would shorten starts and lengthen the journal.
+/// The recital writes one child for this many changes. More would shorten starts and lengthen the change log.
 const CHANGES_PER_RECITED_CHILD: usize = 2;
 /// A restore keeps the entries of at most this many children of a parent in memory.
 const RESTORED_PER_FLUSH: u64 = 65_536;
 
 pub(super) struct Content {
     pub(super) families: Families,
-    pub(super) journal: Arc<Journal>,
+    pub(super) change_log: Arc<ChangeLog>,
     /// The position at which the last complete recital began.
     pub(super) replay_from: u64,
     recital: Option<Recital>,
@@ -35,10 +35,10 @@ struct Recital {
 }
 
 impl Content {
-    pub(super) fn new(journal: Journal, replay_from: u64, physical_offset: u64) -> Self {
+    pub(super) fn new(change_log: ChangeLog, replay_from: u64, physical_offset: u64) -> Self {
         Self {
             families: Families::default(),
-            journal: Arc::new(journal),
+            change_log: Arc::new(change_log),
             replay_from,
             recital: None,
             physical_offset,
@@ -47,7 +47,7 @@ impl Content {
     }
 
     pub(super) fn replay(&mut self) -> Result<(), StoreError> {
-        self.journal.replay(self.replay_from..self.journal.end(), |position, mut bytes| {
+        self.change_log.replay(self.replay_from..self.change_log.end(), |position, mut bytes| {
             decode(&mut bytes).map(|entry| self.families.apply(entry, position))
         })
     }
@@ -55,7 +55,7 @@ impl Content {
     pub(super) fn apply(&mut self, entry: Entry<'_>) -> Result<(), StoreError> {
         self.encoded.clear();
         encode(&entry, &mut self.encoded)?;
-        self.families.apply(entry, self.journal.append(&self.encoded, self.physical_offset)?);
+        self.families.apply(entry, self.change_log.append(&self.encoded, self.physical_offset)?);
         Ok(())
     }
 
@@ -92,7 +92,7 @@ impl Content {
 
     /// Goes on with the recital after some changes. A new one begins once a replay would read `replay_bytes`.
     pub(super) fn recite(&mut self, changes: usize, replay_bytes: u64) -> Result<(), StoreError> {
-        let end = self.journal.end();
+        let end = self.change_log.end();
         let is_due = end - self.replay_from >= replay_bytes;
         let new = || is_due.then(|| Recital { began_at: end, next: (NO_PARENT.into(), 0) });
         let Some(Recital { began_at, next }) = self.recital.take().or_else(new) else { return Ok(()) };
@@ -101,7 +101,7 @@ impl Content {
             let entry = Entry::Child { parent, number, name: child.name, state: child.state.clone() };
             self.encoded.clear();
             encode(&entry, &mut self.encoded)?;
-            self.journal.append(&self.encoded, self.physical_offset)?;
+            self.change_log.append(&self.encoded, self.physical_offset)?;
         }
         match children.next() {
             Some((parent, number, _)) => {
@@ -151,7 +151,7 @@ impl Content {
                 let state = ChildState { first: end, end, ..ChildState::default() };
                 self.apply(Entry::Child { parent, number, name: &name, state })?;
                 if restored % RESTORED_PER_FLUSH == RESTORED_PER_FLUSH - 1 {
-                    self.journal.flush_above(0)?;
+                    self.change_log.flush_above(0)?;
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The entries of the children's journal, in bincode. A child's units form a list that runs backwards, with
+//! The entries of the children's change log, in bincode. A child's units form a list that runs backwards, with
 //! shortcuts. The child itself holds the links for its next unit, so an append reads nothing.
 
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub struct ChildUnit {
     pub store_timestamp_ms: i64,
 }
 
-/// The positions of earlier units in the journal; 0 where there is none.
+/// The positions of earlier units in the change log; 0 where there is none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Links {
     pub(super) previous: u64,

@@ -95,7 +95,7 @@ pub(super) struct Families {
 }
 
 impl Families {
-    /// Applies the entry at `position` of the journal. A replay meets entries of children that it does not
+    /// Applies the entry at `position` of the change log. A replay meets entries of children that it does not
     /// know yet; it skips these, as the recital states their result later.
     pub(super) fn apply(&mut self, entry: Entry<'_>, position: u64) {
         match entry {

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::entry::ChildState;
 
-/// The names of this many slots share a string. Each has fitted a record of the journal, so 16 bits suffice
+/// The names of this many slots share a string. Each has fitted a record of the change log, so 16 bits suffice
 /// for a position in the string.
 const SLOTS_PER_PAGE: usize = 64;
 

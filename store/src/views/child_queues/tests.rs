@@ -140,7 +140,7 @@ fn expired_files_go_and_damaged_or_lost_ones_are_noticed() {
     let view = open(dir.path(), &ViewCounters::default(), 0).unwrap();
     (0..4000).for_each(|at| add(&view, "a", &format!("c{}", at % 50), at));
     for (limit, is_written) in [(UNWRITTEN_BYTES_MAX, false), (8192, true)] {
-        view.journal().flush_above(limit).unwrap();
+        view.change_log().flush_above(limit).unwrap();
         assert_eq!(view.queues.files().disk().list(&view.dir).unwrap().is_empty(), !is_written);
     }
     checkpoint(&view);

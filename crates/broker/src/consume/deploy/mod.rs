@@ -3,17 +3,17 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `sieve` | decides for each message whether a reader takes it, passes it, defers it or waits |
-//! | `gate` | builds the sieve of a pull or a pop, and holds readers back |
+//! | `read_policy` | decides for each message whether a reader takes it, passes it, defers it or waits |
+//! | `delivery_control` | builds the read policy of a pull or a pop, and holds readers back |
 //! | `rivals` | the other filters that count for a reader's consumer group |
 //! | `pace` | rate limits |
 
-mod gate;
+mod delivery_control;
 mod pace;
+mod read_policy;
 mod rivals;
-mod sieve;
 
-pub(crate) use gate::{Gate, Reading};
+pub(crate) use delivery_control::{DeliveryControl, Reading};
 pub use pace::{Demand, Pace};
+pub(crate) use read_policy::{Judge, ReadPolicy, Verdict, takes_retry};
 pub(crate) use rivals::{Presence, Rival};
-pub(crate) use sieve::{Judge, Sieve, Verdict, takes_retry};

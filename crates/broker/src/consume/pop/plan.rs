@@ -19,7 +19,7 @@ use super::ready_children::ReadyChildren;
 use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
 use super::waiting::Subscription;
 use crate::clients::locks::QueueLockManager;
-use crate::consume::deploy::{Gate, Judge, Reading, Sieve, Verdict};
+use crate::consume::deploy::{DeliveryControl, Judge, ReadPolicy, Reading, Verdict};
 use crate::consume::offsets::{PendingOffsets, initial_offset};
 use crate::consume::pull::{ColdRead, PullStatus, QueueSearch, Reach, ScanResult, find, readable_topic};
 use crate::error::{ChildError, Error, LimitReached};
@@ -56,7 +56,7 @@ pub(super) struct PlanSources {
     pub(super) offsets: Arc<PendingOffsets>,
     pub(super) locks: Arc<QueueLockManager>,
     pub(super) confirmations: Arc<Confirmations>,
-    pub(super) gate: Arc<Gate>,
+    pub(super) delivery_control: Arc<DeliveryControl>,
 }
 
 /// The commands of one round.
@@ -169,15 +169,15 @@ struct Wanted<'a> {
     max_messages: usize,
     max_bytes: usize,
     filter: &'a Filter,
-    sieve: &'a Sieve,
+    read_policy: &'a ReadPolicy,
 }
 
 /// One receive while its messages are collected.
 struct Collection<'a> {
     receive: &'a Receive,
     group: Arc<SubscriptionGroup>,
-    /// The sieves for the queues of the topic, and for those of its retries.
-    sieves: [Option<Sieve>; 2],
+    /// The read policies for the queues of the topic, and for those of its retries.
+    read_policies: [Option<ReadPolicy>; 2],
     is_closed: bool,
     terms: LeaseTerms,
     messages_left: usize,
@@ -343,8 +343,8 @@ impl<'a> SubscriptionPlan<'a> {
         Collection {
             receive,
             group: group.clone(),
-            sieves: [None, None],
-            is_closed: Gate::is_closed(group, || receive.client_id.as_deref()),
+            read_policies: [None, None],
+            is_closed: DeliveryControl::is_closed(group, || receive.client_id.as_deref()),
             terms,
             messages_left: receive.max_messages,
             bytes_left: PULL_BYTES_MAX,
@@ -450,7 +450,7 @@ impl<'a> SubscriptionPlan<'a> {
             queue_id: source.queue_id,
             filter: &receive.filter,
         };
-        let mut allowed = self.sources.gate.admit(reading, count).unwrap_or(0);
+        let mut allowed = self.sources.delivery_control.admit(reading, count).unwrap_or(0);
         let found = searched.as_ref().filter(|_| source.is_retry && collection.terms.ends_with_owner);
         let isolated = found.and_then(|(_, runs)| collection.isolate(runs, |owner| self.has_retry(owner)));
         if allowed < count || isolated.is_some() {
@@ -551,11 +551,11 @@ impl<'a> SubscriptionPlan<'a> {
     }
 
     /// Returns true if a message in flight has to wait for another consumer, because only that one's filter matches it.
-    fn is_for_others(&self, collection: &Collection<'_>, sieve: &Sieve, record: &[u8]) -> bool {
+    fn is_for_others(&self, collection: &Collection<'_>, read_policy: &ReadPolicy, record: &[u8]) -> bool {
         let state = self.sources.replica.state();
         let judge =
-            Judge { state, group: self.group, filter: &collection.receive.filter, sieve, family: None };
-        !sieve.is_empty() && judge.verdict(record, &mut 0) == Verdict::Wait
+            Judge { state, group: self.group, filter: &collection.receive.filter, read_policy, family: None };
+        !read_policy.is_empty() && judge.verdict(record, &mut 0) == Verdict::Wait
     }
 
     fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {
@@ -584,8 +584,8 @@ impl<'a> SubscriptionPlan<'a> {
         // After a second interruption the first message comes alone, in case another one was the cause.
         let count = if head.is_interrupted() && !is_free { 1 } else { collection.messages_left };
         let reading = self.reading_of_redelivery(collection, source);
-        let sieve = self.sources.gate.sieve_of_pop(reading, true);
-        let Ok(count) = self.sources.gate.admit(reading, count.min(leases.count())) else {
+        let read_policy = self.sources.delivery_control.read_policy_of_pop(reading, true);
+        let Ok(count) = self.sources.delivery_control.admit(reading, count.min(leases.count())) else {
             self.looks_again = true;
             return;
         };
@@ -598,13 +598,18 @@ impl<'a> SubscriptionPlan<'a> {
         // The offsets whose count of deliveries stays, and those whose count rises.
         let mut by_increase = [Vec::new(), Vec::new()];
         for (offset, terms) in leases.messages_from(0).take(count) {
-            let wanted =
-                Wanted { offset, max_messages: 1, max_bytes: 1, filter: &Filter::All, sieve: Sieve::none() };
+            let wanted = Wanted {
+                offset,
+                max_messages: 1,
+                max_bytes: 1,
+                filter: &Filter::All,
+                read_policy: ReadPolicy::none(),
+            };
             let found = self
                 .search(collection, source, wanted)
                 .filter(|(found, _)| found.messages == 1 && found.next_offset.cast_unsigned() == offset + 1);
             let Some((_, records)) = found.filter(|_| batch.bytes() < collection.bytes_left) else { break };
-            if records.iter().any(|record| self.is_for_others(collection, &sieve, record)) {
+            if records.iter().any(|record| self.is_for_others(collection, &read_policy, record)) {
                 self.leaves_messages = true;
                 self.looks_again = true;
                 break;
@@ -650,16 +655,17 @@ impl<'a> SubscriptionPlan<'a> {
         let topic = self.topic_of(source);
         let reading =
             Reading { group: &collection.group, topic, queue_id: source.queue_id, filter: &receive.filter };
-        let kept = &mut collection.sieves[usize::from(source.is_retry)];
-        let sieve =
-            kept.take().unwrap_or_else(|| self.sources.gate.sieve_of_pop(reading, receive.is_orderly));
+        let kept = &mut collection.read_policies[usize::from(source.is_retry)];
+        let read_policy = kept
+            .take()
+            .unwrap_or_else(|| self.sources.delivery_control.read_policy_of_pop(reading, receive.is_orderly));
         let filter = &self.filter_of(receive, source);
         let found = self.search(
             collection,
             source,
-            Wanted { offset, max_messages, max_bytes, filter, sieve: &sieve },
+            Wanted { offset, max_messages, max_bytes, filter, read_policy: &read_policy },
         );
-        collection.sieves[usize::from(source.is_retry)] = Some(sieve);
+        collection.read_policies[usize::from(source.is_retry)] = Some(read_policy);
         found
     }
 
@@ -668,7 +674,7 @@ impl<'a> SubscriptionPlan<'a> {
         &mut self,
         collection: &Collection<'_>,
         source: Source,
-        Wanted { offset, max_messages, max_bytes, filter, sieve }: Wanted<'_>,
+        Wanted { offset, max_messages, max_bytes, filter, read_policy }: Wanted<'_>,
     ) -> Option<(ScanResult, Vec<LogSlice>)> {
         let receive = collection.receive;
         let store = self.sources.replica.store();
@@ -682,7 +688,7 @@ impl<'a> SubscriptionPlan<'a> {
             max_messages,
             max_bytes,
             filter,
-            sieve,
+            read_policy,
             denied: &receive.denied,
             held_from: match receive.is_orderly || receive.is_lite {
                 _ if collection.is_closed => 0,
@@ -716,7 +722,7 @@ impl<'a> SubscriptionPlan<'a> {
         };
         self.round.cost += found.work;
         let is_for_others =
-            if collection.is_closed { !collection.group.is_paused() } else { !sieve.is_empty() };
+            if collection.is_closed { !collection.group.is_paused() } else { !read_policy.is_empty() };
         self.leaves_messages |= found.held_for.is_some() && is_for_others;
         let records = found
             .records(store)

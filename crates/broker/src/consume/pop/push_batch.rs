@@ -25,7 +25,7 @@ pub(super) fn messages_for(sources: &PlanSources, receive: &Receive) -> usize {
         max.saturating_sub(cursor.unwrap_or(max).max(min))
     };
     let backlog = (0..queues).map(waiting_in).sum();
-    batch_size(receive.max_messages, backlog, sources.gate.subscriptions.member_count(group))
+    batch_size(receive.max_messages, backlog, sources.delivery_control.subscriptions.member_count(group))
 }
 
 /// A client asks for no more than its cache has room for, and Java's pauses for a second once that cache is full. So a large

@@ -20,7 +20,7 @@ use super::request::{Popped, Receive};
 use super::rounds::Rounds;
 use super::waiting::{Scope, Subscription, Waiter};
 use crate::clients::locks::QueueLockManager;
-use crate::consume::deploy::{Gate, Sieve};
+use crate::consume::deploy::{DeliveryControl, ReadPolicy};
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
 use crate::consume::pull::{ColdReader, QueueSearch, Reach, find, readable_topic};
@@ -63,7 +63,7 @@ pub(crate) struct PopDependencies {
     pub(crate) offsets: Arc<PendingOffsets>,
     pub(crate) locks: Arc<QueueLockManager>,
     pub(crate) traffic: Arc<Traffic>,
-    pub(crate) gate: Arc<Gate>,
+    pub(crate) delivery_control: Arc<DeliveryControl>,
 }
 
 impl PopService {
@@ -74,8 +74,16 @@ impl PopService {
         entry_bytes: usize,
         env: &BrokerEnv,
     ) -> Self {
-        let PopDependencies { replica, dynamic_config, retries, queues, offsets, locks, traffic, gate } =
-            dependencies;
+        let PopDependencies {
+            replica,
+            dynamic_config,
+            retries,
+            queues,
+            offsets,
+            locks,
+            traffic,
+            delivery_control,
+        } = dependencies;
         let parts = RoundParts {
             clock: GroupClock::new(replica.group().clone()),
             cold_reader: ColdReader::new(&replica, env.threads.clone(), PULL_DISK_THREADS_MAX),
@@ -85,7 +93,7 @@ impl PopService {
                 queues,
                 offsets,
                 locks,
-                gate,
+                delivery_control,
                 confirmations: Arc::default(),
             },
             inbox: Arc::default(),
@@ -368,7 +376,7 @@ impl PopService {
                     max_messages,
                     max_bytes,
                     filter: &filter,
-                    sieve: Sieve::none(),
+                    read_policy: ReadPolicy::none(),
                     denied,
                     held_from: if settings.is_ended_lane() { 0 } else { NEVER },
                 };

@@ -7,7 +7,7 @@ use raftmq_world::Threads;
 use tokio::sync::Semaphore;
 
 use super::scan::{QueueSearch, Reach, find};
-use crate::consume::deploy::Sieve;
+use crate::consume::deploy::ReadPolicy;
 use crate::error::{Error, NotServing};
 use crate::limits::ARCHIVE_PULL_WAIT_MAX;
 use crate::queue::denied_topics::DeniedTopics;
@@ -52,7 +52,7 @@ impl ColdRead {
             max_messages,
             max_bytes,
             filter,
-            sieve: Sieve::none(),
+            read_policy: ReadPolicy::none(),
             denied: DeniedTopics::none(),
             held_from: NEVER,
         }

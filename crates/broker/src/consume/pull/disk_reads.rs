@@ -167,7 +167,7 @@ mod tests {
                 max_messages: 32,
                 max_bytes: 256_000,
                 filter: &Filter::All,
-                sieve: crate::consume::deploy::Sieve::none(),
+                read_policy: crate::consume::deploy::ReadPolicy::none(),
                 denied: DeniedTopics::none(),
                 held_from: u64::MAX,
             };

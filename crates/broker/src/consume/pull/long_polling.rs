@@ -30,7 +30,7 @@ use super::disk_reads::{DiskReadQueue, tolerable_wait};
 use super::holds::{HoldKey, HoldTable, HoldTableFull};
 use super::request::{PullRequest, PullResult, PullValidator, ValidPull};
 use super::scan::{PullAction, PullStatus, QueueSearch, Reach, ScanResult, find};
-use crate::consume::deploy::Gate;
+use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
 use crate::counters::tasks::Task;
 use crate::counters::traffic::Traffic;
@@ -111,7 +111,7 @@ impl PullService {
     pub(crate) fn new(
         replica: Arc<Replica>,
         offsets: Arc<PendingOffsets>,
-        gate: Arc<Gate>,
+        delivery_control: Arc<DeliveryControl>,
         dynamic_config: Arc<DynamicConfigStore>,
         traffic: Arc<Traffic>,
         limits: &Limits,
@@ -120,7 +120,7 @@ impl PullService {
         let disk_reads = DiskReadQueue::new(Instant::now(), replica.store().log().end());
         Self {
             cold_reader: ColdReader::new(&replica, threads.clone(), PULL_DISK_THREADS_MAX),
-            validator: PullValidator { replica, gate, dynamic_config, traffic },
+            validator: PullValidator { replica, delivery_control, dynamic_config, traffic },
             offsets,
             hold_table: Mutex::new(HoldTable::new(limits)),
             wake: Notify::new(),
@@ -412,7 +412,8 @@ impl PullService {
             return Ok(());
         };
         // The messages that were deferred for a repetition are safe, and must not be repeated once more.
-        let deferred_below = valid_pull.search().sieve.defers_below.min(pull.offset.try_into().unwrap_or(0));
+        let deferred_below =
+            valid_pull.search().read_policy.defers_below.min(pull.offset.try_into().unwrap_or(0));
         let offset = offset.max(deferred_below);
         let place = self.place_of(valid_pull);
         let GroupPlace { group, topic, queue_id, .. } = place;
@@ -456,7 +457,7 @@ impl PullService {
             return None;
         }
         let place = self.place_of(valid_pull);
-        let client_id = self.validator.gate.subscriptions.client_id(place.group, connection)?;
+        let client_id = self.validator.delivery_control.subscriptions.client_id(place.group, connection)?;
         let offset = valid_pull.offset.try_into().ok()?;
         place.restart_of_broadcaster(connection, &client_id, offset).or_else(|| {
             place.restart_in_new_queue(connection, &client_id, offset, reader == ReadRole::Leader)
@@ -506,7 +507,7 @@ impl PullService {
         let search = QueueSearch { held_from: self.held_from(valid_pull), ..valid_pull.search() };
         let mut found = find(replica, &search, reach)?;
         let count = if is_useless(&found) { 0 } else { found.messages as usize };
-        match self.validator.gate.admit(valid_pull.reading(), count) {
+        match self.validator.delivery_control.admit(valid_pull.reading(), count) {
             Ok(allowed) if allowed == count => {}
             Ok(max_messages) => found = find(replica, &QueueSearch { max_messages, ..search }, reach)?,
             Err(time) => found = found.held_back(valid_pull.offset, time),
@@ -526,12 +527,14 @@ impl PullService {
     /// Returns the physical offset from which a pull has to wait.
     fn held_from(&self, valid_pull: &ValidPull) -> u64 {
         let ValidPull { group, topic, queue_id, connection, .. } = valid_pull;
-        let gate = &self.validator.gate;
-        if Gate::is_closed(group, || gate.subscriptions.client_id(&group.name, *connection)) {
+        let delivery_control = &self.validator.delivery_control;
+        if DeliveryControl::is_closed(group, || {
+            delivery_control.subscriptions.client_id(&group.name, *connection)
+        }) {
             return 0;
         }
         let from = self.validator.replica.state().barriers.held_from(&group.name, &topic.name, *queue_id);
-        if from < NEVER && gate.pulls_in_order(valid_pull.reading()) { from } else { NEVER }
+        if from < NEVER && delivery_control.pulls_in_order(valid_pull.reading()) { from } else { NEVER }
     }
 
     /// Returns the monotonic time since `self.started`, which is the time base of the deadlines.

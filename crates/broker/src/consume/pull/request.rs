@@ -12,7 +12,7 @@ use raftmq_store::LogSlice;
 
 use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult};
 use crate::clients::Audience;
-use crate::consume::deploy::{Gate, Reading, Sieve};
+use crate::consume::deploy::{DeliveryControl, ReadPolicy, Reading};
 use crate::counters::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::error::{ChildError, Error, FilterError};
 use crate::limits::PULL_BYTES_MAX;
@@ -100,8 +100,8 @@ pub(super) struct ValidPull {
     pub(super) max_messages: usize,
     pub(super) max_bytes: usize,
     pub(super) filter: Filter,
-    /// `None` if the sieve is empty, as it is for most pulls.
-    pub(super) sieve: Option<Box<Sieve>>,
+    /// `None` if the read policy is empty, as it is for most pulls.
+    pub(super) read_policy: Option<Box<ReadPolicy>>,
     /// True if the consumers of the consumer group broadcast.
     pub(super) is_broadcast: bool,
     denied: DeniedTopics,
@@ -121,7 +121,7 @@ impl ValidPull {
             max_messages,
             max_bytes,
             filter,
-            sieve: self.sieve.as_deref().unwrap_or(Sieve::none()),
+            read_policy: self.read_policy.as_deref().unwrap_or(ReadPolicy::none()),
             denied,
             held_from: NEVER,
         }
@@ -155,7 +155,7 @@ pub(crate) fn readable_topic(
 /// Checks the permissions of pulls, and looks up their filters.
 pub(super) struct PullValidator {
     pub(super) replica: Arc<Replica>,
-    pub(super) gate: Arc<Gate>,
+    pub(super) delivery_control: Arc<DeliveryControl>,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) traffic: Arc<Traffic>,
 }
@@ -191,7 +191,7 @@ impl PullValidator {
                     self.subscription_filter(&group, pull.topic, version, &mut audience)
                 }
                 PullFilter::Expression { expression, expression_type } => {
-                    Ok(self.gate.filters.parse(expression, expression_type)?)
+                    Ok(self.delivery_control.filters.parse(expression, expression_type)?)
                 }
             })?;
         let (reader, read) = self.replica.counted_names(&group.name, pull.topic);
@@ -208,7 +208,7 @@ impl PullValidator {
         let messages_max = self.dynamic_config.current().pull_messages_max();
         let reading = Reading { group: &group, topic: pull.topic, queue_id, filter: &filter };
         Ok(ValidPull {
-            sieve: self.sieve_of(reading, audience.as_ref(), pull.repeats_below),
+            read_policy: self.read_policy_of(reading, audience.as_ref(), pull.repeats_below),
             repeats_below: pull.repeats_below,
             is_broadcast: audience.as_ref().is_some_and(Audience::is_broadcasting),
             group,
@@ -239,7 +239,8 @@ impl PullValidator {
                 None => Ok(valid_pull.filter.clone()),
             })?;
         (valid_pull.group, valid_pull.topic, valid_pull.filter) = (group, topic, filter);
-        valid_pull.sieve = self.sieve_of(valid_pull.reading(), audience.as_ref(), valid_pull.repeats_below);
+        valid_pull.read_policy =
+            self.read_policy_of(valid_pull.reading(), audience.as_ref(), valid_pull.repeats_below);
         valid_pull.is_broadcast = audience.as_ref().is_some_and(Audience::is_broadcasting);
         Ok(reader)
     }
@@ -253,28 +254,29 @@ impl PullValidator {
         connection: u64,
         version: Option<i64>,
     ) -> Option<Audience> {
-        if version.is_none() && self.gate.is_independent(group, topic) {
+        if version.is_none() && self.delivery_control.is_independent(group, topic) {
             return None;
         }
         // A pull that brings its filter is served before any heartbeat, and the filters in the log count for it too.
-        self.gate
+        self.delivery_control
             .subscriptions
             .audience(group, Some(connection))
             .or_else(|| version.is_none().then(Audience::default))
     }
 
-    fn sieve_of(
+    fn read_policy_of(
         &self,
         reading: Reading<'_>,
         audience: Option<&Audience>,
         repeats_below: u64,
-    ) -> Option<Box<Sieve>> {
-        let mut sieve =
-            audience.map(|audience| self.gate.sieve_of_pull(reading, audience)).unwrap_or_default();
-        if repeats_below > 0 && self.gate.can_defer(reading) {
-            sieve.defers_below = repeats_below;
+    ) -> Option<Box<ReadPolicy>> {
+        let mut read_policy = audience
+            .map(|audience| self.delivery_control.read_policy_of_pull(reading, audience))
+            .unwrap_or_default();
+        if repeats_below > 0 && self.delivery_control.can_defer(reading) {
+            read_policy.defers_below = repeats_below;
         }
-        (!sieve.is_empty()).then(|| Box::new(sieve))
+        (!read_policy.is_empty()).then(|| Box::new(read_policy))
     }
 
     /// Returns true if another connection has pulled the queue since this pull arrived. Its consumer has then probably lost the
@@ -318,7 +320,7 @@ impl PullValidator {
         }
         let is_guessed = audience.own.is_none();
         if is_guessed {
-            audience.own = self.gate.subscriptions.subscriber(&group.name, topic, version);
+            audience.own = self.delivery_control.subscriptions.subscriber(&group.name, topic, version);
         }
         let Some((known, subscription)) = audience.own.as_ref().and_then(|own| own.get(topic)) else {
             return Err(if audience.subscribes_to(topic) {
@@ -328,7 +330,8 @@ impl PullValidator {
             });
         };
         // Clients drop the messages that their own filter rejects, so a wrong guess would lose them.
-        if known < version || is_guessed && known != version && self.gate.is_contested(&group.name, audience)
+        if known < version
+            || is_guessed && known != version && self.delivery_control.is_contested(&group.name, audience)
         {
             return Err(Error::SubscriptionNotLatest);
         }

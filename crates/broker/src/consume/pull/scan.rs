@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftmq_store::{LogSlice, Store};
 
-use crate::consume::deploy::{Judge, Sieve, Verdict};
+use crate::consume::deploy::{Judge, ReadPolicy, Verdict};
 use crate::limits::{PULL_COST_MAX, PULL_PAUSE_MAX};
 use crate::queue::archived::{ArchiveView, archived_slice};
 use crate::queue::child_reader::ChildReader;
@@ -50,7 +50,7 @@ pub(crate) struct QueueSearch<'a> {
     pub(crate) max_messages: usize,
     pub(crate) max_bytes: usize,
     pub(crate) filter: &'a Filter,
-    pub(crate) sieve: &'a Sieve,
+    pub(crate) read_policy: &'a ReadPolicy,
     pub(crate) denied: &'a DeniedTopics,
     /// The search stops before a message with this physical offset or a higher one. An orderly consumer waits there for a
     /// barrier, and a paused consumer waits at 0.
@@ -275,7 +275,7 @@ fn collect_messages(
                         .map_or(Verdict::Pass, |record| judge.verdict(&record, &mut found.work)),
                 },
             };
-            let is_diverted = verdict == Verdict::Take && offset < search.sieve.defers_below;
+            let is_diverted = verdict == Verdict::Take && offset < search.read_policy.defers_below;
             match if is_diverted { Verdict::Defer } else { verdict } {
                 Verdict::Take if source.take(offset, unit, &mut found.taken)? => {
                     bytes += size;
@@ -308,9 +308,9 @@ pub(crate) fn find(
         let family = state
             .lanes
             .family_of(search.group)
-            .filter(|_| !is_retry_queue(search.topic) && !search.sieve.ignores_lanes());
-        let QueueSearch { group, filter, sieve, .. } = *search;
-        let judge = Judge { state, group, filter, sieve, family: family.as_deref() };
+            .filter(|_| !is_retry_queue(search.topic) && !search.read_policy.ignores_lanes());
+        let QueueSearch { group, filter, read_policy, .. } = *search;
+        let judge = Judge { state, group, filter, read_policy, family: family.as_deref() };
         let found = find_in_queue(replica, search, judge, reach);
         // The search may have met messages that are newer than the rules which it has used.
         if state.lanes.version() == version {
@@ -394,7 +394,7 @@ fn find_in_archive(
     reach: Reach,
 ) -> Result<ScanResult, Obstacle> {
     if reach == Reach::Loading {
-        let judge = Judge { filter: &Filter::All, sieve: Sieve::none(), family: None, ..judge };
+        let judge = Judge { filter: &Filter::All, read_policy: ReadPolicy::none(), family: None, ..judge };
         return scan(&QueueSearch { max_messages: 1, ..*search }, judge, offsets, &mut source);
     }
     let found = scan(search, judge, offsets, &mut source)?;
@@ -425,7 +425,7 @@ mod tests {
             max_messages: 32,
             max_bytes: 1000,
             filter: &Filter::All,
-            sieve: Sieve::none(),
+            read_policy: ReadPolicy::none(),
             denied: DeniedTopics::none(),
             held_from: u64::MAX,
         }
@@ -437,8 +437,13 @@ mod tests {
         source: &mut impl MessageSource,
     ) -> Result<ScanResult, Obstacle> {
         let state = crate::state::State::default();
-        let judge =
-            Judge { state: &state, group: "g", filter: search.filter, sieve: search.sieve, family: None };
+        let judge = Judge {
+            state: &state,
+            group: "g",
+            filter: search.filter,
+            read_policy: search.read_policy,
+            family: None,
+        };
         super::scan(search, judge, offsets, source)
     }
 

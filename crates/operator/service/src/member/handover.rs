@@ -13,7 +13,7 @@ use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{HandoverCommand, Topic, perm};
 use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
-use raftmq_cluster::call::{Cargo, CargoItem, Laggard, Remains, UnreadLiteTopic};
+use raftmq_cluster::call::{HandoverBatch, HandoverItem, Laggard, Remains, UnreadLiteTopic};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{
     SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC, group_of_dlq_topic, group_of_retry_topic,
@@ -26,9 +26,9 @@ use tokio::time::sleep;
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
 
-/// One piece of cargo has about this many bytes.
-const CARGO_BYTES: usize = 128 << 10;
-const DEAD_LETTERS_PER_CARGO_MAX: usize = 256;
+/// One batch has about this many bytes.
+const BATCH_BYTES: usize = 128 << 10;
+const DEAD_LETTERS_PER_BATCH_MAX: usize = 256;
 /// Delayed messages keep arriving until a handover begins, so consumers that keep up may always have a lag of this age.
 const FRESH_LAG_MS: u64 = 1_000;
 
@@ -159,7 +159,7 @@ impl LocalMember {
     }
 
     /// Returns the next delayed messages or dead letters that no other broker group has yet. May block on disk reads.
-    pub(super) fn next_cargo(&self) -> Result<Option<Cargo>, Problem> {
+    pub(super) fn next_handover_batch(&self) -> Result<Option<HandoverBatch>, Problem> {
         self.leadership()?;
         let topics = self.state().topics.all();
         let is_delayed = |name: &str| [SCHEDULE_TOPIC, TIMER_TOPIC].contains(&name);
@@ -174,11 +174,11 @@ impl LocalMember {
                     continue;
                 }
                 let (items, next_offset) = match group_of_dlq_topic(&topic.name) {
-                    Some(group) => self.dead_letters_for_cargo(group, &topic.name, queue_id, offsets)?,
-                    None => self.delayed_for_cargo(&topic.name, queue_id, offsets)?,
+                    Some(group) => self.dead_letters_for_batch(group, &topic.name, queue_id, offsets)?,
+                    None => self.delayed_for_batch(&topic.name, queue_id, offsets)?,
                 };
                 let definitions = self.definitions_for(&items);
-                return Ok(Some(Cargo {
+                return Ok(Some(HandoverBatch {
                     group_id: self.status().group_id.unwrap_or_default(),
                     topic: name,
                     queue_id,
@@ -191,12 +191,12 @@ impl LocalMember {
         Ok(None)
     }
 
-    fn delayed_for_cargo(
+    fn delayed_for_batch(
         &self,
         topic: &str,
         queue_id: u32,
         mut offsets: Range<u64>,
-    ) -> Result<(Vec<CargoItem>, u64), Problem> {
+    ) -> Result<(Vec<HandoverItem>, u64), Problem> {
         let level = (topic == SCHEDULE_TOPIC).then_some(queue_id + 1);
         offsets.start =
             offsets.start.max(level.map_or(0, |level| self.state().delay.next_offset_of_level(level)));
@@ -217,19 +217,19 @@ impl LocalMember {
     }
 
     /// Leaves out the dead letters that were resent, because the next broker group could not tell that.
-    fn dead_letters_for_cargo(
+    fn dead_letters_for_batch(
         &self,
         group: &str,
         topic: &str,
         queue_id: u32,
         offsets: Range<u64>,
-    ) -> Result<(Vec<CargoItem>, u64), Problem> {
+    ) -> Result<(Vec<HandoverItem>, u64), Problem> {
         let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
         let first = offsets.start.max(self.broker().queues().offset_bounds(topic, queue_id).0);
         let mut items = Vec::new();
         let mut bytes = 0;
         for (examined, offset) in (first..offsets.end).enumerate() {
-            if examined == DEAD_LETTERS_PER_CARGO_MAX || bytes >= CARGO_BYTES {
+            if examined == DEAD_LETTERS_PER_BATCH_MAX || bytes >= BATCH_BYTES {
                 return Ok((items, offset));
             }
             let Some(slice) = queue.message_at(offset).map_err(unreadable)? else { continue };
@@ -243,7 +243,7 @@ impl LocalMember {
     }
 
     /// Returns the consumer groups whose retries and dead letters these are, with their topics for such messages.
-    fn definitions_for(&self, items: &[CargoItem]) -> Vec<Definition> {
+    fn definitions_for(&self, items: &[HandoverItem]) -> Vec<Definition> {
         let mut definitions = Vec::new();
         for topic in items.iter().map(|item| &item.topic).collect::<BTreeSet<_>>() {
             if let Some(group) = group_of_dlq_topic(topic).or_else(|| group_of_retry_topic(topic)) {
@@ -256,7 +256,7 @@ impl LocalMember {
         definitions
     }
 
-    pub(super) async fn confirm_cargo(&self, copied: &HandoverCommand) -> Result<(), Problem> {
+    pub(super) async fn confirm_handover_batch(&self, copied: &HandoverCommand) -> Result<(), Problem> {
         self.broker().change_handover(copied).await.map_err(problem_of)
     }
 
@@ -265,11 +265,11 @@ impl LocalMember {
         &self,
         source: &str,
         definitions: Vec<Definition>,
-        items: &[CargoItem],
+        items: &[HandoverItem],
     ) -> Result<(), Problem> {
         self.leadership()?;
         self.inherit(definitions).await?;
-        let decode = |item: &CargoItem| {
+        let decode = |item: &HandoverItem| {
             STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))
         };
         let records: Vec<_> = items.iter().map(decode).collect::<Result<_, _>>()?;
@@ -292,9 +292,9 @@ fn parse(bytes: &[u8]) -> Result<RecordView<'_>, Problem> {
     RecordView::parse(bytes).map_err(|error| ProblemKind::Failed.with(error))
 }
 
-fn item_of(record: &RecordView<'_>, topic: &str, due_ms: Option<i64>) -> CargoItem {
+fn item_of(record: &RecordView<'_>, topic: &str, due_ms: Option<i64>) -> HandoverItem {
     let is_copy = is_retry_or_dead_letter_queue(topic);
-    CargoItem {
+    HandoverItem {
         topic: topic.to_owned(),
         origin: record.property(names::RETRY_TOPIC).filter(|_| is_copy).unwrap_or(topic).to_owned(),
         due_ms,

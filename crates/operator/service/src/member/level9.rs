@@ -8,7 +8,7 @@ use raftmq_access::Edit;
 use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
 use raftmq_broker::state::{Journal, JournalCommand, JournalEntry, SubjectKind};
-use raftmq_cluster::call::{Decreed, JournalStep, Order};
+use raftmq_cluster::call::{HomeOutcome, JournalStep, Order};
 use raftmq_cluster::level9::MissedUsers;
 use raftmq_cluster::level9::{ChangedUsers, Content, RecordedChange, entry_for};
 use raftmq_cluster::records::{Reach, roster};
@@ -77,7 +77,11 @@ impl LocalMember {
     }
 
     /// Returns the changes of users after a revision that this member knows of, if it is a witness.
-    pub(super) fn testify(&self, revision: u64, needs_leader: bool) -> Result<MissedUsers, Problem> {
+    pub(super) fn report_missed_users(
+        &self,
+        revision: u64,
+        needs_leader: bool,
+    ) -> Result<MissedUsers, Problem> {
         if needs_leader {
             self.leadership()?;
         }
@@ -100,7 +104,11 @@ impl LocalMember {
     }
 
     /// Makes a change on the home, and enters it in the journal unless it is invalid.
-    pub(super) async fn decree(&self, request: Request, brokers: Vec<String>) -> Result<Decreed, Problem> {
+    pub(super) async fn change_at_home(
+        &self,
+        request: Request,
+        brokers: Vec<String>,
+    ) -> Result<HomeOutcome, Problem> {
         let _turn = self.lasting.journal_turn.lock().await;
         self.check_journal_in_use()?;
         self.complete_announced_change().await?;
@@ -130,7 +138,7 @@ impl LocalMember {
             Err(problem) if problem.kind == ProblemKind::Unavailable => Err(problem),
             result => {
                 let step = is_entered.then_some(JournalStep { previous, revision });
-                Ok(Decreed { result, step, followers })
+                Ok(HomeOutcome { result, step, followers })
             }
         }
     }

@@ -12,7 +12,7 @@
 //! | `leases` | popped messages in flight, and request modes |
 //! | `lite_topics` | lite topics and light queues |
 //! | `pending`, `content`, `waiting` | delayed messages and transactions; their tags, keys and bodies; whether they still wait |
-//! | `timer_sieve` | picks the timer messages of one topic |
+//! | `timer_filter` | picks the timer messages of one topic |
 //! | `retention` | the consequences of a retention time |
 //! | `archive` | the state of the archive; its predecessors |
 //! | `layout` | the stored layout of the cluster, and the facts that its changes need |
@@ -51,7 +51,7 @@ mod reshaping;
 mod retention;
 mod settings;
 mod timeline;
-mod timer_sieve;
+mod timer_filter;
 mod topics;
 mod traces;
 mod transactions;
@@ -79,7 +79,9 @@ impl LocalMember {
             Call::StoreLayout { expected, layout } => {
                 json_of(Box::pin(self.store_layout(expected, &layout)).await)
             }
-            Call::Decree { request, brokers } => json_of(Box::pin(self.decree(*request, brokers)).await),
+            Call::ChangeAtHome { request, brokers } => {
+                json_of(Box::pin(self.change_at_home(*request, brokers)).await)
+            }
             Call::Follow { step, order } => Box::pin(self.follow(step, order)).await,
             Call::AddQueues(added) => json_of(Box::pin(self.add_queues(*added)).await),
             Call::PrepareSpreads(spreads) => json_of(Box::pin(self.prepare_spreads(spreads)).await),
@@ -92,7 +94,9 @@ impl LocalMember {
             Call::Adopt { source, definitions, items } => {
                 json_of(Box::pin(self.adopt(&source, definitions, &items)).await)
             }
-            Call::ConfirmCargo(copied) => json_of(Box::pin(self.confirm_cargo(&copied)).await),
+            Call::ConfirmHandoverBatch(copied) => {
+                json_of(Box::pin(self.confirm_handover_batch(&copied)).await)
+            }
             Call::Inherit(definitions) => json_of(Box::pin(self.inherit(definitions)).await),
             Call::ChangeKv { namespace, key, value } => {
                 json_of(Box::pin(self.change_kv(KvChange { namespace, key, value })).await)
@@ -146,12 +150,14 @@ impl LocalMember {
             Call::UserChanges { after, needs_leader } => {
                 return json_of(self.user_changes_after(after, needs_leader));
             }
-            Call::Testimony { after, needs_leader } => return json_of(self.testify(after, needs_leader)),
+            Call::MissedUsers { after, needs_leader } => {
+                return json_of(self.report_missed_users(after, needs_leader));
+            }
             Call::Behind => return json_of(self.leadership().map(|_| self.lasting.behind.lock().clone())),
             Call::TopicNames { after } => return json_of(self.topic_names_after(&after)),
             Call::Shapes(topics) => return json_of(self.shapes(&topics)),
             Call::Eras(queries) => return json_of(self.eras(&queries)),
-            Call::NextCargo => return json_of(self.next_cargo()),
+            Call::NextHandoverBatch => return json_of(self.next_handover_batch()),
             Call::Operation(request) => *request,
             _ => {
                 return Err(ProblemKind::Invalid

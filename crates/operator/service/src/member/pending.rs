@@ -22,7 +22,7 @@ use raftmq_store::{LogSlice, StoreError};
 use super::content::ContentReader;
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use super::timer_sieve::{TimerSieve, Wanted};
+use super::timer_filter::{TimerFilter, Wanted};
 use super::waiting::{ALL_TIMES, SCANNED_MESSAGES_MAX};
 use crate::cursor::{Cursor, Direction};
 use crate::merge::{Listed, merge_pages};
@@ -287,13 +287,13 @@ impl LocalMember {
         let scanned_max = if wanted.is_everything() { count } else { SCANNED_TIMERS_MAX };
         let mut items = Vec::new();
         let mut scanned = 0;
-        let mut sieve = TimerSieve::new(self.broker().replica().store(), wanted);
+        let mut timer_filter = TimerFilter::new(self.broker().replica().store(), wanted);
         // The batches double, so a topic with many timer messages costs little more than its page.
         loop {
             let batch = count.max(scanned);
             let entries = self.broker().waiting_timers(after, batch).map_err(unreadable)?;
             for entry in &entries {
-                let is_candidate = sieve.may_match(entry)
+                let is_candidate = timer_filter.may_match(entry)
                     && !self.state().recalls.has(Recall { due_ms: entry.due_ms, offset: entry.queue_offset });
                 if is_candidate
                     && let Some(slice) = queue.message_at(entry.queue_offset).map_err(unreadable)?

@@ -15,7 +15,7 @@ use raftmq_store::LogSlice;
 use super::content::ContentReader;
 use super::local::{LocalMember, problem_of};
 use super::messages::unreadable;
-use super::timer_sieve::Wanted;
+use super::timer_filter::Wanted;
 use super::waiting::SCANNED_MESSAGES_MAX;
 use crate::cursor::first_offset_after;
 use crate::merge::Listed;

@@ -1,7 +1,7 @@
 //! Defers the messages of a family that their owner will not read: those of an ended lane, and those in a topic to which only
 //! other members subscribe.
 //!
-//! The owner of a message never changes. The steward passes over the messages in the owner's place and defers them, and
+//! The owner of a message never changes. The deploy task passes over the messages in the owner's place and defers them, and
 //! `release.rs` then delivers them to a member that subscribes. So it does not matter whether that member has passed these
 //! messages already.
 
@@ -11,10 +11,10 @@ use raftmq_message::RecordView;
 use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use super::release::Takers;
 use crate::clients::Connection;
-use crate::consume::deploy::{Gate, Rival};
+use crate::consume::deploy::{DeliveryControl, Rival};
 use crate::consume::owed::{MESSAGES_PER_ENTRY_MAX, Retries, topics_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
@@ -26,7 +26,7 @@ use crate::state::{
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
 pub(super) async fn hand_back<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
     base: &str,
@@ -53,7 +53,7 @@ pub(super) async fn hand_back<C: Connection>(
 
 /// Deals with the next messages of a running member in a topic that it does not read. Returns true if more are left.
 pub(super) async fn pass_unread_topic<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     member: &str,
     topic: &str,
@@ -73,7 +73,7 @@ fn find_owed(
     queue: &PopQueue,
     unread: Range<u64>,
     takers: &Takers,
-    gate: &Gate,
+    delivery_control: &DeliveryControl,
 ) -> Result<(Vec<u64>, u64), Error> {
     let state = retries.replica.state();
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
@@ -89,7 +89,7 @@ fn find_owed(
     if has_ended && !is_retry && unread.start < own_end && !takers.are_complete(state) {
         return Ok((Vec::new(), unread.start));
     }
-    let rivals = gate.rivals(&queue.group, &queue.topic);
+    let rivals = delivery_control.rivals(&queue.group, &queue.topic);
     let is_wanted = |family: &Family, record: &RecordView<'_>| {
         // The owner's own filters count even after their consumers have left, because a rollback brings them back.
         let counts = |rival: &&Rival| {
@@ -123,12 +123,12 @@ fn find_owed(
 
 /// Defers the next unread messages of one queue, and moves their owner's cursor beyond them. Returns true if more are left.
 async fn pass_next<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     queue: PopQueue,
     takers: &Takers,
 ) -> Result<bool, Error> {
-    let StewardParts { replica, retries, .. } = *parts;
+    let DeployTaskParts { replica, retries, .. } = *parts;
     let state = replica.state();
     let unread = retries.unread(&queue);
     if unread.is_empty() || !state.deferred.has_room(&queue.group) {
@@ -137,9 +137,10 @@ async fn pass_next<C: Connection>(
     let source = queue.clone();
     let searched = unread.clone();
     let takers = takers.clone();
-    let gate = parts.gate.clone();
-    let (offsets, end) =
-        retries.read(move |retries| find_owed(retries, &source, searched, &takers, &gate)).await?;
+    let delivery_control = parts.delivery_control.clone();
+    let (offsets, end) = retries
+        .read(move |retries| find_owed(retries, &source, searched, &takers, &delivery_control))
+        .await?;
     let mut lock = leadership.lock_copies_and_commits().await;
     if end == unread.start || !state.groups.has(&queue.group) {
         return Ok(false);
@@ -151,7 +152,7 @@ async fn pass_next<C: Connection>(
     let change = Change::new::<Deferred>(&DeferredCommand::Add { queue: queue.clone(), offsets })?
         .with_command::<Pops>(&PopCommand::pass(queue.clone(), from..end, false))?;
     lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
-    // An older commit would make the steward hand these messages back again.
+    // An older commit would make the deploy task hand these messages back again.
     let PopQueue { group, topic, queue_id } = queue;
     parts.offsets.discard(&[OffsetCommit { group, topic, queue_id, offset: end }]);
     Ok(end < unread.end)

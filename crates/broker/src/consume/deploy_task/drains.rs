@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use crate::clients::Connection;
 use crate::error::Error;
 use crate::metadata::GroupChange;
@@ -34,7 +34,7 @@ impl Drains {
 
     pub(super) async fn end_finished<C: Connection>(
         &mut self,
-        parts: &StewardParts<'_, C>,
+        parts: &DeployTaskParts<'_, C>,
         name: &str,
     ) -> Result<(), Error> {
         let Some(group) = parts.replica.state().groups.get(name) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! [`Hearsay`]: the records about users that a node has heard of, although its member may not have them.
+//! [`PeerUserRecords`]: the records about users that a node has heard of, although its member may not have them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use raftmq_broker::state::{Record, RecordSet};
 
 use crate::brokers::Brokers;
 use crate::call::{Cursor, RecordQuery};
-use crate::circle::Circle;
+use crate::cluster_groups::ClusterGroups;
 use crate::reconciler::exchange::{Page, Peers, concerns_logins};
 use crate::records::{View, roster};
 
 /// Returns true if a member that was away needs a witness.
 pub fn needs_witness(brokers: &Brokers) -> bool {
-    Circle::of(&brokers.node).can_outlive_home()
+    ClusterGroups::of(&brokers.node).can_outlive_home()
 }
 
 pub fn is_home(brokers: &Brokers, broker: &str) -> bool {
-    Circle::of(&brokers.node).home == broker
+    ClusterGroups::of(&brokers.node).home == broker
 }
 
 /// Says who has answered one round of questions.
@@ -32,20 +32,20 @@ pub struct Hearing {
 }
 
 #[derive(Default)]
-pub struct Hearsay {
+pub struct PeerUserRecords {
     set: RecordSet,
     cursors: BTreeMap<String, Cursor>,
     /// True if the cluster may have lost some of these records in a restore.
     may_be_lost: bool,
 }
 
-impl Hearsay {
+impl PeerUserRecords {
     pub fn remembering(records: Vec<Record>) -> Self {
-        let mut hearsay = Self { may_be_lost: !records.is_empty(), ..Self::default() };
+        let mut peer_records = Self { may_be_lost: !records.is_empty(), ..Self::default() };
         for record in records {
-            hearsay.set.merge(record.into());
+            peer_records.set.merge(record.into());
         }
-        hearsay
+        peer_records
     }
 
     pub fn records(&self) -> &RecordSet {
@@ -61,7 +61,7 @@ impl Hearsay {
 
     /// Returns true if the cluster is known to use records instead of the journal.
     pub fn is_upgraded(&self, brokers: &Brokers) -> bool {
-        let home = Circle::of(&brokers.node).home;
+        let home = ClusterGroups::of(&brokers.node).home;
         let is_upgraded = |set: &RecordSet| roster::is_upgraded(set, &home);
         is_upgraded(&self.set) || brokers.all_running().iter().any(|own| own.records(is_upgraded))
     }
@@ -76,7 +76,7 @@ impl Hearsay {
                 *self = fresh;
             }
         }
-        if !hearing.has_witness && broker != peers.circle.home && needs_witness(brokers) {
+        if !hearing.has_witness && broker != peers.cluster_groups.home && needs_witness(brokers) {
             let pages = peers.fetch_from_members(broker, self.query(broker, 0)).await;
             hearing.has_witness = pages.iter().any(|page| page.is_of_witness && !page.has_more);
             pages.into_iter().for_each(|page| self.absorb(broker, page));
@@ -106,9 +106,9 @@ impl Hearsay {
                 self.absorb(name, page);
             }
         }
-        let home = peers.circle.home.as_str();
+        let home = peers.cluster_groups.home.as_str();
         let is_witness_for_home =
-            |(name, is_witness): (&&str, &bool)| *is_witness && peers.circle.contains(name);
+            |(name, is_witness): (&&str, &bool)| *is_witness && peers.cluster_groups.contains(name);
         // A backup knows no broker group that was added after it, so the first member has to wait for their registrations.
         let is_restored =
             peers.brokers.all_running().iter().any(|own| own.restored_ms().is_some() && !own.is_copy());

@@ -1,4 +1,4 @@
-//! [`Steward`]: the leader's task for deployments and lanes.
+//! [`DeployTask`]: the leader's task for deployments and lanes.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use super::drains::Drains;
 use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use super::release::Releases;
 use super::watch::Watch;
 use crate::clients::Connection;
@@ -20,9 +20,9 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The table of broadcasting consumers can be large, so it is read as a whole only at this interval.
 const ROSTER_REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) struct Steward<'a, C: Connection>(pub(crate) StewardParts<'a, C>);
+pub(crate) struct DeployTask<'a, C: Connection>(pub(crate) DeployTaskParts<'a, C>);
 
-impl<C: Connection> LeaderTask for Steward<'_, C> {
+impl<C: Connection> LeaderTask for DeployTask<'_, C> {
     async fn lead(&self, mut leadership: Leadership) {
         let Self(parts) = self;
         let mut watch = Watch::new(parts.replica);

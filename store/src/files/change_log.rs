@@ -22,7 +22,7 @@ const HEADER_BYTES: usize = 6;
 const RECORD_BYTES_MAX: usize = 768;
 
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct ChangeLog {
     files: MappedFileQueue,
     tail: RwLock<Tail>,
     /// Only one thread at a time changes the files.
@@ -69,8 +69,8 @@ fn content_of(position: u64, bytes: &[u8]) -> Option<&[u8]> {
     (!content.is_empty() && *recorded == checksum(position, content)).then_some(content)
 }
 
-impl Journal {
-    /// Creates an empty journal without looking at `dir`.
+impl ChangeLog {
+    /// Creates an empty change log without looking at `dir`.
     pub(crate) fn new(files: Arc<OpenFiles>, dir: &Path, file_len: u64) -> Self {
         Self {
             files: MappedFileQueue::new(files, dir, file_len),
@@ -79,7 +79,7 @@ impl Journal {
         }
     }
 
-    /// Opens a journal whose files have to cover `range`. Later bytes will be overwritten.
+    /// Opens a change log whose files have to cover `range`. Later bytes will be overwritten.
     pub(crate) fn open(
         files: Arc<OpenFiles>,
         dir: &Path,
@@ -89,12 +89,12 @@ impl Journal {
         let files = MappedFileQueue::open(files, dir, file_len)?;
         files.remove_from(range.end)?;
         let tail = RwLock::new(Tail { end: range.end, ..Tail::default() });
-        let journal = Self { files, tail, writing: Mutex::default() };
-        let found = journal.files.range().unwrap_or_default();
+        let change_log = Self { files, tail, writing: Mutex::default() };
+        let found = change_log.files.range().unwrap_or_default();
         if found.start > range.start || found.end < range.end {
             return Err(StoreError::Illegal(format!("{} has {found:?} of {range:?}", dir.display())));
         }
-        Ok(journal)
+        Ok(change_log)
     }
 
     pub(crate) fn end(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! The *steward* is the leader's task for deployments and lanes. `docs/internals/deployments.md` explains the design.
+//! The *deploy task* is the leader's task for deployments and lanes. `docs/internals/deployments.md` explains the design.
 //!
 //! | module | contents |
 //! |---|---|
@@ -26,5 +26,5 @@ mod take_over;
 mod task;
 mod watch;
 
-pub(crate) use parts::StewardParts;
-pub(crate) use task::Steward;
+pub(crate) use parts::DeployTaskParts;
+pub(crate) use task::DeployTask;

@@ -1,4 +1,4 @@
-//! The steward's work for lanes: it gives them their offsets, ends those that are idle, serves the topics that only
+//! The deploy task's work for lanes: it gives them their offsets, ends those that are idle, serves the topics that only
 //! some members of a family read, and forgets their old rules.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::hand_back::{hand_back, pass_unread_topic};
 use super::inherited::Inherited;
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use super::take_over::{take_dead_letters, take_deferred};
 use crate::clients::Connection;
 use crate::clients::readers::Protocol;
@@ -32,7 +32,7 @@ const LAST_COMMIT_WAIT: Duration = Duration::from_secs(6);
 /// A lane that has left its family can only get a late retry, so a round looks at just this many such lanes.
 const SPENT_LANES_PER_ROUND: usize = 16;
 
-/// The steward's memory of lanes during one term.
+/// The deploy task's memory of lanes during one term.
 pub(super) struct LaneKeeper {
     /// The versions of the tables of consumer groups and of lanes from which the two lists were made.
     versions: Option<[u64; 2]>,
@@ -87,7 +87,7 @@ impl LaneKeeper {
     /// Does the next work for one lane. Returns true if more is left.
     pub(super) async fn advance<C: Connection>(
         &mut self,
-        parts: &StewardParts<'_, C>,
+        parts: &DeployTaskParts<'_, C>,
         leadership: &mut Leadership,
         group: &SubscriptionGroup,
     ) -> Result<bool, Error> {
@@ -132,7 +132,7 @@ fn is_idle(lane: Lane<'_>, used_at: Instant) -> bool {
 }
 
 /// Returns the topics in which a lane owns messages that somebody reads.
-fn topics_of_lane<C: Connection>(parts: &StewardParts<'_, C>, base: &str, lane: &str) -> Vec<Arc<Topic>> {
+fn topics_of_lane<C: Connection>(parts: &DeployTaskParts<'_, C>, base: &str, lane: &str) -> Vec<Arc<Topic>> {
     let mut topics = [parts.topics_of(base), parts.topics_of(lane)].concat();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
     topics.dedup_by(|one, other| one.name == other.name);
@@ -140,13 +140,13 @@ fn topics_of_lane<C: Connection>(parts: &StewardParts<'_, C>, base: &str, lane: 
 }
 
 /// Returns true if the filters of a member are known, and none of them is for this topic.
-fn leaves_unread<C: Connection>(parts: &StewardParts<'_, C>, member: &str, topic: &str) -> bool {
+fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, topic: &str) -> bool {
     let is_known =
         parts.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty());
     let is_read = [Protocol::Pull, Protocol::Pop]
         .into_iter()
         .any(|protocol| parts.offsets.readers.reads(protocol, member, topic));
-    let rivals = parts.gate.rivals(member, topic);
+    let rivals = parts.delivery_control.rivals(member, topic);
     let has_left =
         |rival: &Rival| rival.relative.is_some() || matches!(rival.presence, Presence::Departed(_));
     is_known && !is_read && rivals.iter().all(has_left)
@@ -155,7 +155,7 @@ fn leaves_unread<C: Connection>(parts: &StewardParts<'_, C>, member: &str, topic
 /// Defers the next messages that running members own in topics to which only other members subscribe. Returns true if more
 /// are left.
 pub(super) async fn serve_unread_topics<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     family: &Family,
 ) -> Result<bool, Error> {
@@ -174,7 +174,9 @@ pub(super) async fn serve_unread_topics<C: Connection>(
     for member in [base.as_str()].into_iter().chain(family.running_lanes()).collect::<Vec<_>>() {
         for topic in parts.topics_of(member) {
             let name = &topic.name;
-            if leaves_unread(parts, member, name) && parts.gate.is_wanted_by_relatives(family, member, name) {
+            if leaves_unread(parts, member, name)
+                && parts.delivery_control.is_wanted_by_relatives(family, member, name)
+            {
                 has_more |= Box::pin(pass_unread_topic(parts, leadership, member, name)).await?;
             }
         }
@@ -185,7 +187,7 @@ pub(super) async fn serve_unread_topics<C: Connection>(
 /// Lets a base group begin a topic that only a lane subscribes to. A topic with offsets but no filter stands for consumers that
 /// are away and may want everything, so one of the lane's filters is first recorded as a departed one of the base group.
 async fn begin_added_topic<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &Leadership,
     base: &str,
     lane: &str,
@@ -218,7 +220,7 @@ async fn begin_added_topic<C: Connection>(
 
 /// Gives a member its missing offsets in a topic, at the position where a lane has begun.
 async fn begin_at_lane<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &Leadership,
     member: &str,
     lane: &str,
@@ -233,7 +235,7 @@ async fn begin_at_lane<C: Connection>(
 /// Lets the table forget the next ended lane or old rule of a family, once the whole family has passed its messages. Returns true
 /// if it has forgotten something.
 pub(super) async fn forget_passed_rules<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     family: &Family,
 ) -> Result<bool, Error> {
@@ -248,7 +250,7 @@ pub(super) async fn forget_passed_rules<C: Connection>(
             // A topic that the whole family has dropped would hold the lane for good.
             let is_dropped = is_running
                 && leaves_unread(parts, member, &topic.name)
-                && !parts.gate.is_wanted_by_relatives(family, member, &topic.name);
+                && !parts.delivery_control.is_wanted_by_relatives(family, member, &topic.name);
             if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
                 return Ok(false);
             }

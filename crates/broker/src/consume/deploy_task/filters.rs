@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use crate::clients::{Connection, Subscription, Subscriptions};
 use crate::error::Error;
 use crate::queue::retry_names::is_retry_queue;
@@ -93,7 +93,7 @@ pub(super) fn contested_filters(
 /// Removes each departed filter once the consumer group and its family have passed all that was owed to it, and the running filter of a topic
 /// once it is the only one. With `keeps_last`, the filters that have run last stay.
 pub(super) async fn forget_passed_filters<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     deployment: &mut Deployment,
     parties: &[Arc<Subscriptions>],
     keeps_last: bool,

@@ -1,9 +1,9 @@
 //! Records a client's requests, so that the next broker process can answer them if this one is killed.
 //!
 //! The supervisor (the process that restarts the broker) *preserves* a connection by keeping its socket open. Each preserved
-//! connection has *notes*: a fixed-size byte area that also survives the restart. The journal is stored there.
+//! connection has *notes*: a fixed-size byte area that also survives the restart. The recorder writes there.
 //!
-//! Only clients that keep waiting for answers after a disconnect need a journal. A request's note is not removed when the request
+//! Only clients that keep waiting for answers after a disconnect need a recorder. A request's note is not removed when the request
 //! is answered: these clients match answers by `opaque` and ignore a second one.
 
 use std::io;
@@ -41,7 +41,7 @@ const PULL_NOTE_BYTES: usize = 16;
 const PULL_NOTES_MAX: usize = (PreservedConnection::NOTES_BYTES - PULL_NOTES_AT) / PULL_NOTE_BYTES;
 
 /// Writer of the notes about one client's requests.
-pub(crate) struct RequestJournal {
+pub(crate) struct RequestRecorder {
     preserved: Arc<PreservedConnection>,
     /// Number of bytes that were received over the connection, including those read by earlier processes.
     received_bytes: u64,
@@ -54,7 +54,7 @@ pub(crate) struct RequestJournal {
     pull_slots: HashMap<u64, usize>,
 }
 
-impl RequestJournal {
+impl RequestRecorder {
     /// Returns true if the client keeps waiting for an answer after a disconnect, until the request times out (3 s for a send,
     /// 30 s for a pull). The official Go and C++ clients do so, as does the Python client, which wraps the C++ one.
     pub(crate) fn is_needed_for(command: &Command) -> bool {
@@ -78,7 +78,7 @@ impl RequestJournal {
     }
 
     /// Takes over a connection from the previous broker process. Answers every recorded request with an error or "retry", so that
-    /// the client repeats those that it still waits for. Returns the new journal, and the bytes of a partly received frame that
+    /// the client repeats those that it still waits for. Returns the new recorder, and the bytes of a partly received frame that
     /// the previous process had already taken from the socket.
     ///
     /// # Errors
@@ -98,14 +98,14 @@ impl RequestJournal {
             )
         })?;
         inherited.clear()?;
-        let mut journal = Self::new(channel.resume_preserved(inherited));
-        journal.record_next_frame(next_frame);
-        journal.record_partial_frame(partial_frame);
+        let mut recorder = Self::new(channel.resume_preserved(inherited));
+        recorder.record_next_frame(next_frame);
+        recorder.record_partial_frame(partial_frame);
         reply_to_recorded(&notes, channel);
         // The earlier process handled these bytes, but was killed before it removed them from the socket's buffer.
         discard(reader, next_frame.saturating_sub(byte_counts.read)).await?;
-        journal.received_bytes = byte_counts.read.max(next_frame);
-        Ok((journal, partial_frame.into()))
+        recorder.received_bytes = byte_counts.read.max(next_frame);
+        Ok((recorder, partial_frame.into()))
     }
 
     /// Reads the available bytes but leaves them in the socket's buffer, as the next process may have to read them again.
@@ -210,7 +210,7 @@ fn read_u64(bytes: &[u8]) -> u64 {
     bytes.try_into().map_or(0, u64::from_le_bytes)
 }
 
-/// Removes bytes from the socket's buffer that were read with [`RequestJournal::peek`].
+/// Removes bytes from the socket's buffer that were read with [`RequestRecorder::peek`].
 async fn discard(reader: &mut ReadHalf, mut bytes: u64) -> io::Result<()> {
     let mut discarded = buffers::take_buffer();
     while bytes > 0 {

@@ -4,7 +4,7 @@ use raftmq_message::RecordView;
 use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use crate::clients::Connection;
 use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries};
 use crate::error::Error;
@@ -16,12 +16,12 @@ use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, PopComma
 /// Copies the next dead letters of a lane to those of its base group, unless they have been resent. The lane's offset among its
 /// own dead letters records the progress. Returns true if more are left.
 pub(super) async fn take_dead_letters<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
     base: &str,
 ) -> Result<bool, Error> {
-    let StewardParts { replica, retries, .. } = *parts;
+    let DeployTaskParts { replica, retries, .. } = *parts;
     let mut has_more = false;
     for queue in retries.queues_of(lane, &dlq_topic(lane)) {
         let unread = retries.unread(&queue);
@@ -59,7 +59,7 @@ pub(super) async fn take_dead_letters<C: Connection>(
 /// Makes the deferred messages of a lane those of its base group. Returns false if the base group has no room for them. Deferred
 /// retries are in a queue of the lane, so they stay until the base group takes them.
 pub(super) async fn take_deferred<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
     base: &str,

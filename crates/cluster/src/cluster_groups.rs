@@ -1,10 +1,10 @@
-//! [`Circle`]: the broker groups that share a home. Others may have been founded separately, and share only the name servers.
+//! [`ClusterGroups`]: the broker groups that share a home. Others may have been founded separately, and share only the name servers.
 
 use std::collections::BTreeSet;
 
 use crate::node::Node;
 
-pub(crate) struct Circle {
+pub(crate) struct ClusterGroups {
     pub(crate) home: String,
     /// The other broker groups, without those that a change of the layout is still adding.
     pub(crate) followers: BTreeSet<String>,
@@ -13,7 +13,7 @@ pub(crate) struct Circle {
     pub(crate) has_others: bool,
 }
 
-impl Circle {
+impl ClusterGroups {
     pub(crate) fn of(node: &Node) -> Self {
         let layout = node.layout();
         let (home, mut followers): (_, BTreeSet<_>) = match &layout {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::added_topics::begin_added_topics;
 use super::filters::{contested_filters, forget_passed_filters, running_flags};
 use super::inherited::Inherited;
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use crate::clients::{Audience, Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::offsets::split_into_batches;
 use crate::consume::owed::topics_of;
@@ -29,7 +29,7 @@ const DRAIN_TIME_MIN: Duration = Duration::from_secs(2);
 /// After this time, it loses its queues even if it has not finished.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The steward's memory of consumers during one term.
+/// The deploy task's memory of consumers during one term.
 pub(super) struct Watch {
     /// The consumer groups that earlier leaders have entered.
     inherited: Inherited,
@@ -66,7 +66,7 @@ impl Watch {
     }
 
     /// Returns the consumer groups that have an entry in the table, or need one.
-    pub(super) fn groups<C: Connection>(&mut self, parts: &StewardParts<'_, C>) -> BTreeSet<String> {
+    pub(super) fn groups<C: Connection>(&mut self, parts: &DeployTaskParts<'_, C>) -> BTreeSet<String> {
         let state = parts.replica.state();
         let version = Some(state.groups.version());
         if self.draining.0 != version {
@@ -89,7 +89,7 @@ impl Watch {
     /// Brings the entry of one consumer group up to date.
     pub(super) async fn update<C: Connection>(
         &mut self,
-        parts: &StewardParts<'_, C>,
+        parts: &DeployTaskParts<'_, C>,
         leadership: &Leadership,
         name: &str,
     ) -> Result<(), Error> {
@@ -150,7 +150,7 @@ impl Watch {
     /// Removes the floors of resets from which their consumer groups have moved on, or whose consumers have all left.
     pub(super) async fn remove_floors<C: Connection>(
         &self,
-        parts: &StewardParts<'_, C>,
+        parts: &DeployTaskParts<'_, C>,
         leadership: &Leadership,
     ) -> Result<(), Error> {
         let state = parts.replica.state();
@@ -193,7 +193,7 @@ fn note_departures(
 }
 
 /// Returns true if a consumer has pulled or popped messages that it has not finished.
-fn has_messages<C: Connection>(parts: &StewardParts<'_, C>, group: &str, client_id: &str) -> bool {
+fn has_messages<C: Connection>(parts: &DeployTaskParts<'_, C>, group: &str, client_id: &str) -> bool {
     let state = parts.replica.state();
     let owner = Some(short_id(client_id));
     let leases = state.pops.of_group(group);

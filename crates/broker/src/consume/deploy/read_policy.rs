@@ -63,7 +63,7 @@ pub(super) enum RetryFilter {
 
 /// The rules for one read besides the reader's own filter.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sieve {
+pub(crate) struct ReadPolicy {
     pub(super) rivals: Option<Rivals>,
     /// True for a broadcasting consumer in a family. It gets every message, because nobody could hand one back to it.
     pub(super) ignores_lanes: bool,
@@ -73,9 +73,10 @@ pub(crate) struct Sieve {
     pub(crate) defers_below: u64,
 }
 
-impl Sieve {
+impl ReadPolicy {
     pub(crate) fn none() -> &'static Self {
-        static NONE: Sieve = Sieve { rivals: None, ignores_lanes: false, retries: None, defers_below: 0 };
+        static NONE: ReadPolicy =
+            ReadPolicy { rivals: None, ignores_lanes: false, retries: None, defers_below: 0 };
         &NONE
     }
 
@@ -115,25 +116,25 @@ pub(crate) struct Judge<'a> {
     pub(crate) state: &'a State,
     pub(crate) group: &'a str,
     pub(crate) filter: &'a Filter,
-    pub(crate) sieve: &'a Sieve,
+    pub(crate) read_policy: &'a ReadPolicy,
     /// Set if the reader's consumer group shares the queue with lanes or with a base group.
     pub(crate) family: Option<&'a Family>,
 }
 
 impl Judge<'_> {
     pub(crate) fn takes_all(&self) -> bool {
-        matches!(self.filter, Filter::All) && self.sieve.retries.is_none() && self.family.is_none()
+        matches!(self.filter, Filter::All) && self.read_policy.retries.is_none() && self.family.is_none()
     }
 
     /// Returns the verdict that the tags code in a ConsumeQueue unit allows; `None` if the record has to be read.
     pub(crate) fn verdict_by_code(&self, code: i64) -> Option<Verdict> {
         let is_excluded = |rival: &Rival| rival.filter.match_tags_code(code) == TagsCodeMatch::No;
         match self.filter.match_tags_code(code) {
-            TagsCodeMatch::Yes if self.family.is_none() && self.sieve.retries.is_none() => {
+            TagsCodeMatch::Yes if self.family.is_none() && self.read_policy.retries.is_none() => {
                 Some(Verdict::Take)
             }
             TagsCodeMatch::No
-                if self.sieve.rivals.iter().flat_map(|rivals| &*rivals.list).all(is_excluded) =>
+                if self.read_policy.rivals.iter().flat_map(|rivals| &*rivals.list).all(is_excluded) =>
             {
                 Some(Verdict::Pass)
             }
@@ -149,11 +150,11 @@ impl Judge<'_> {
             return Verdict::Pass;
         }
         if !self.filter.matches_record(&record, work) {
-            let Some(rivals) = &self.sieve.rivals else { return Verdict::Pass };
+            let Some(rivals) = &self.read_policy.rivals else { return Verdict::Pass };
             let wanting = rivals.list.iter().filter(|rival| rival.wants(self.family, &record, work));
             return wanting.map(|rival| rivals.verdict_of(rival)).max().unwrap_or(Verdict::Pass);
         }
-        let Some((retries, otherwise)) = &self.sieve.retries else { return Verdict::Take };
+        let Some((retries, otherwise)) = &self.read_policy.retries else { return Verdict::Take };
         let takes = match retries {
             RetryFilter::OfTopic(filter) => filter.matches_record(&record, work),
             RetryFilter::ByOrigin(own) => record

@@ -5,18 +5,18 @@
 
 use raftmq_store::Boundary;
 
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use crate::clients::{Audience, Connection};
 use crate::consume::offsets::initial_offset;
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::queue::queues::QueueLookup;
 
-/// The steward notices a new topic within this time.
+/// The deploy task notices a new topic within this time.
 const NOTICE_MS_MAX: i64 = 2000;
 
 pub(super) async fn begin_added_topics<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &Leadership,
     group: &str,
     audience: &Audience,

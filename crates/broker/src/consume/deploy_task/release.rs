@@ -8,7 +8,7 @@ use raftmq_message::RecordView;
 use raftmq_message::topic::retry_topic;
 use raftmq_raft::{Change, Purpose};
 
-use super::parts::StewardParts;
+use super::parts::DeployTaskParts;
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::deploy::takes_retry;
 use crate::consume::owed::{
@@ -34,7 +34,7 @@ pub(super) struct Takers {
 }
 
 impl Takers {
-    pub(super) fn of<C: Connection>(parts: &StewardParts<'_, C>, group: &str) -> Self {
+    pub(super) fn of<C: Connection>(parts: &DeployTaskParts<'_, C>, group: &str) -> Self {
         let audience = parts.clients.audience(group, None).filter(|audience| !audience.is_broadcasting());
         let parties = audience.map(|audience| audience.parties).unwrap_or_default();
         let unregistered = |(topic, filter): (String, Filter)| {
@@ -151,7 +151,7 @@ impl Releases {
     /// Deals with the next deferred messages in each queue of a consumer group. Returns true if more are left to look at.
     pub(super) async fn advance<C: Connection>(
         &mut self,
-        parts: &StewardParts<'_, C>,
+        parts: &DeployTaskParts<'_, C>,
         leadership: &mut Leadership,
         group: &str,
     ) -> Result<bool, Error> {
@@ -193,7 +193,7 @@ async fn remove_expired(replica: &Replica, leadership: &Leadership, group: &str)
 impl Progress {
     async fn advance<C: Connection>(
         &mut self,
-        parts: &StewardParts<'_, C>,
+        parts: &DeployTaskParts<'_, C>,
         leadership: &mut Leadership,
         holder: &str,
         Recipient { name: recipient, in_place_of }: &Recipient,
@@ -220,8 +220,11 @@ impl Progress {
                     true => parts.topics_of(name).iter().map(|topic| topic.name.clone()).collect(),
                     false => vec![queue.topic.clone()],
                 };
-                preferred
-                    .extend(origins.iter().map(|topic| (topic.clone(), parts.gate.own_filters(name, topic))));
+                preferred.extend(
+                    origins
+                        .iter()
+                        .map(|topic| (topic.clone(), parts.delivery_control.own_filters(name, topic))),
+                );
             }
             let rejected = self.rejected.entry((queue.topic.clone(), queue.queue_id)).or_default();
             if offsets.count_in(0..rejected.below) > rejected.count || rejected.preferred != preferred {
@@ -263,7 +266,7 @@ impl Progress {
 
 /// Stores the copies of deferred messages. Returns false if an operator has removed one of these messages meanwhile.
 async fn release<C: Connection>(
-    parts: &StewardParts<'_, C>,
+    parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     queue: PopQueue,
     recipient: &str,

@@ -1,4 +1,4 @@
-//! [`Gate`]: the rules that pulls and pops share about which messages a reader may get, and when.
+//! [`DeliveryControl`]: the rules that pulls and pops share about which messages a reader may get, and when.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use raftmq_message::topic::retry_topic;
 
 use super::pace::Pace;
+use super::read_policy::{ReadPolicy, RetryFilter, Rivals, Verdict};
 use super::rivals::{Rival, RivalCache};
-use super::sieve::{RetryFilter, Rivals, Sieve, Verdict};
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::filter::Filter;
@@ -25,7 +25,7 @@ pub(crate) struct Reading<'a> {
     pub(crate) filter: &'a Filter,
 }
 
-pub(crate) struct Gate {
+pub(crate) struct DeliveryControl {
     replica: Arc<Replica>,
     pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
     /// The parsed filters of pulls, pops and deployments.
@@ -34,7 +34,7 @@ pub(crate) struct Gate {
     rivals: RivalCache,
 }
 
-impl Gate {
+impl DeliveryControl {
     pub(crate) fn new(replica: Arc<Replica>, subscriptions: Arc<dyn SubscriptionLookup>) -> Self {
         Self {
             replica,
@@ -82,7 +82,7 @@ impl Gate {
         deployments.version() > 0 && deployments.get(group).is_some_and(|known| !known.filters.is_empty())
     }
 
-    /// Returns true if the other consumers cannot affect a pull that brings its own filter. The sieve of such a pull is empty.
+    /// Returns true if the other consumers cannot affect a pull that brings its own filter. The read policy of such a pull is empty.
     pub(crate) fn is_independent(&self, group: &str, topic: &str) -> bool {
         !is_retry_queue_of(group, topic)
             && self.subscriptions.is_unanimous(group)
@@ -100,34 +100,34 @@ impl Gate {
             || self.replica.state().locks.locked_until_ms(&group.name, topic, queue_id).is_some()
     }
 
-    pub(crate) fn sieve_of_pull(&self, reading: Reading<'_>, audience: &Audience) -> Sieve {
+    pub(crate) fn read_policy_of_pull(&self, reading: Reading<'_>, audience: &Audience) -> ReadPolicy {
         let name = &reading.group.name;
         if audience.is_broadcasting() {
-            return Sieve { ignores_lanes: self.has_family(name), ..Sieve::default() };
+            return ReadPolicy { ignores_lanes: self.has_family(name), ..ReadPolicy::default() };
         }
         let own = audience.own.as_ref().map(|own| &own.shared);
         if is_retry_queue_of(name, reading.topic) {
             // A consumer that does not subscribe to its retries reads this queue like any other.
             let own = own.filter(|own| own.get(reading.topic).is_some());
             return own
-                .map(|own| self.sieve_of_retries(name, RetryFilter::ByOrigin(own.clone())))
+                .map(|own| self.read_policy_of_retries(name, RetryFilter::ByOrigin(own.clone())))
                 .unwrap_or_default();
         }
         if !self.is_contested(name, audience) && !self.has_family(name) {
-            return Sieve::default();
+            return ReadPolicy::default();
         }
         let reads_retries = own.is_some_and(|own| own.get(&retry_topic(name)).is_some());
         let registered = own.and_then(|own| own.filter(reading.topic));
-        self.sieve_of_topic(reading, registered, reads_retries && !self.pulls_in_order(reading))
+        self.read_policy_of_topic(reading, registered, reads_retries && !self.pulls_in_order(reading))
     }
 
-    pub(crate) fn sieve_of_pop(&self, reading: Reading<'_>, is_orderly: bool) -> Sieve {
+    pub(crate) fn read_policy_of_pop(&self, reading: Reading<'_>, is_orderly: bool) -> ReadPolicy {
         let name = &reading.group.name;
         if *reading.filter == Filter::All {
-            return Sieve::default();
+            return ReadPolicy::default();
         }
         if is_retry_queue_of(name, reading.topic) {
-            return self.sieve_of_retries(name, RetryFilter::OfTopic(reading.filter.clone()));
+            return self.read_policy_of_retries(name, RetryFilter::OfTopic(reading.filter.clone()));
         }
         // The usual pop has the one filter that all consumers have registered.
         let parties =
@@ -140,9 +140,9 @@ impl Gate {
             && !self.has_recorded_filters(name)
             && !self.has_family(name)
         {
-            return Sieve::default();
+            return ReadPolicy::default();
         }
-        self.sieve_of_topic(reading, None, !is_orderly)
+        self.read_policy_of_topic(reading, None, !is_orderly)
     }
 
     fn is_upgraded(&self) -> bool {
@@ -167,8 +167,11 @@ impl Gate {
     }
 
     /// Until an upgrade is finished, retries are not filtered, because one that nobody takes would block its queue.
-    fn sieve_of_retries(&self, group: &str, filter: RetryFilter) -> Sieve {
-        Sieve { retries: self.is_upgraded().then(|| (filter, self.deferral(group))), ..Sieve::default() }
+    fn read_policy_of_retries(&self, group: &str, filter: RetryFilter) -> ReadPolicy {
+        ReadPolicy {
+            retries: self.is_upgraded().then(|| (filter, self.deferral(group))),
+            ..ReadPolicy::default()
+        }
     }
 
     /// Returns all filters that count for a consumer group in a topic, whether or not their consumers have registered here.
@@ -191,14 +194,19 @@ impl Gate {
     }
 
     /// `may_retry` is true if the reader's messages may arrive later as retries.
-    fn sieve_of_topic(&self, reading: Reading<'_>, registered: Option<&Filter>, may_retry: bool) -> Sieve {
+    fn read_policy_of_topic(
+        &self,
+        reading: Reading<'_>,
+        registered: Option<&Filter>,
+        may_retry: bool,
+    ) -> ReadPolicy {
         let Reading { group, topic, queue_id, filter: own } = reading;
         if *own == Filter::All {
-            return Sieve::default();
+            return ReadPolicy::default();
         }
         let list = self.rivals(&group.name, topic);
         if list.iter().all(|rival| rival.filter == *own) {
-            return Sieve::default();
+            return ReadPolicy::default();
         }
         let kind = QueueKind::of(self.replica.state(), topic, queue_id);
         // The messages of children have no retries.
@@ -212,6 +220,6 @@ impl Gate {
             // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.
             of_stand_in: if is_child { Verdict::Wait } else { deferral },
         };
-        Sieve { rivals: Some(rivals), ..Sieve::default() }
+        ReadPolicy { rivals: Some(rivals), ..ReadPolicy::default() }
     }
 }

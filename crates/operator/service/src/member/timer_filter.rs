@@ -6,9 +6,9 @@ use raftmq_broker::queue::message_search::has_key;
 use raftmq_message::RecordView;
 use raftmq_store::{Store, TimerEntry};
 
-/// The sieve asks once for each part of the log of this size whether that part is in memory.
+/// The filter asks once for each part of the log of this size whether that part is in memory.
 const PART_BYTES: u64 = 1 << 20;
-/// A larger message that is not in memory passes the sieve, and is then read properly.
+/// A larger message that is not in memory passes the filter, and is then read properly.
 const PEEKED_BYTES_MAX: usize = 4096;
 
 /// The waiting messages that a list asks for.
@@ -29,14 +29,14 @@ impl Wanted<'_> {
     }
 }
 
-pub(super) struct TimerSieve<'a> {
+pub(super) struct TimerFilter<'a> {
     store: &'a Store,
     wanted: Wanted<'a>,
     /// The number of bytes that are in memory from the start of a part on, by that start.
     bytes_in_memory: BTreeMap<u64, u64>,
 }
 
-impl<'a> TimerSieve<'a> {
+impl<'a> TimerFilter<'a> {
     pub(super) fn new(store: &'a Store, wanted: Wanted<'a>) -> Self {
         Self { store, wanted, bytes_in_memory: BTreeMap::new() }
     }

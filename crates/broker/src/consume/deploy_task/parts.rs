@@ -1,4 +1,4 @@
-//! [`StewardParts`]: the parts of the broker that the steps of the steward use, and the helpers that they share.
+//! [`DeployTaskParts`]: the parts of the broker that the steps of the deploy task use, and the helpers that they share.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
 use crate::clients::{ClientRegistry, Connection};
-use crate::consume::deploy::Gate;
+use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Retries, is_bound, topics_of};
 use crate::consume::pop::PopService;
@@ -22,7 +22,7 @@ use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
 use crate::state::{OffsetCommit, PopCommand, Pops, Topic};
 
-pub(crate) struct StewardParts<'a, C: Connection> {
+pub(crate) struct DeployTaskParts<'a, C: Connection> {
     pub(crate) replica: &'a Arc<Replica>,
     pub(crate) clients: &'a ClientRegistry<C>,
     pub(crate) groups: &'a ConsumerGroupRegistry,
@@ -30,13 +30,13 @@ pub(crate) struct StewardParts<'a, C: Connection> {
     pub(crate) queues: &'a Arc<QueueLookup>,
     pub(crate) retries: &'a Arc<Retries>,
     pub(crate) pops: &'a PopService,
-    pub(crate) gate: &'a Arc<Gate>,
+    pub(crate) delivery_control: &'a Arc<DeliveryControl>,
     pub(crate) traffic: &'a Traffic,
     /// The size of the machine's memory, which decides where a new consumer group starts.
     pub(crate) memory_bytes: u64,
 }
 
-impl<C: Connection> StewardParts<'_, C> {
+impl<C: Connection> DeployTaskParts<'_, C> {
     /// Returns the topics whose own queues a consumer group reads or has read.
     pub(super) fn topics_of(&self, group: &str) -> Vec<Arc<Topic>> {
         let mut names: BTreeSet<_> = topics_of(self.replica, group);
