@@ -24,7 +24,7 @@ fn disagree(parties: &[Arc<Subscriptions>]) -> bool {
 
 impl Audience {
     /// Returns true if the consumers subscribe differently.
-    pub fn disagrees(&self) -> bool {
+    pub(crate) fn disagrees(&self) -> bool {
         disagree(&self.parties)
     }
 
@@ -38,7 +38,7 @@ impl Audience {
         }
     }
 
-    pub fn subscribes_to(&self, topic: &str) -> bool {
+    pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
         self.parties.iter().any(|party| party.get(topic).is_some())
     }
 }

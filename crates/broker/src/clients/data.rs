@@ -64,7 +64,7 @@ pub enum ConsumeFromWhere {
 
 impl ConsumeFromWhere {
     /// Returns true if consumers start at the end of the queue. They also do so for the obsolete values.
-    pub fn is_queue_end(self) -> bool {
+    pub(crate) fn is_queue_end(self) -> bool {
         !matches!(self, Self::FirstOffset | Self::Timestamp)
     }
 

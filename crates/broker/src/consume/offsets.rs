@@ -312,7 +312,7 @@ impl PendingOffsets {
     }
 
     /// Returns true if the offset was reset and no consumer has applied the reset yet.
-    pub fn is_reset(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+    pub(crate) fn is_reset(&self, group: &str, topic: &str, queue_id: u32) -> bool {
         let is_pending = self.committed.pending_reset(group, topic, queue_id).is_some();
         is_pending && self.table().unapplied_reset(&self.committed, group, topic, queue_id).is_some()
     }

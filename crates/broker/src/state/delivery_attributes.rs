@@ -15,7 +15,7 @@ pub const LANE_ENDED: &str = "lane.ended";
 pub const RATE_LIMIT: &str = "consume.rate.limit";
 pub const PAUSED: &str = "consume.paused";
 /// The ids of the consumers that are being drained, separated by spaces.
-pub const DRAINING: &str = "consume.draining";
+pub(crate) const DRAINING: &str = "consume.draining";
 
 /// Returns true for the attributes of this module.
 pub(crate) fn is_delivery_attribute(name: &str) -> bool {

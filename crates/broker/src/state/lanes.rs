@@ -91,7 +91,7 @@ impl Family {
     }
 
     /// Returns the consumer group that owns a message. Adds the estimated CPU cost to `work`.
-    pub fn owner_of(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
+    pub(crate) fn owner_of(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
         let mut lanes = self.lanes.iter();
         let owner = lanes.find(|(lane, epochs)| {
             rule_at(epochs, record).is_some_and(|rule| rule.matches(lane, record, work))
@@ -160,7 +160,7 @@ impl Lanes {
     }
 
     /// Returns the family of a base group or of a lane. An ended lane leaves its family once nothing is owed to it.
-    pub fn family_of(&self, group: &str) -> Option<Arc<Family>> {
+    pub(crate) fn family_of(&self, group: &str) -> Option<Arc<Family>> {
         if self.version() == 0 { None } else { self.families.read().get(group).cloned() }
     }
 

@@ -13,7 +13,7 @@ pub const EXPIRATION: &str = "lite.topic.expiration";
 pub const BIND_TOPIC: &str = "lite.bind.topic";
 pub const MODEL: &str = "lite.sub.model";
 pub const RESET_ON_EVICTION: &str = "lite.sub.reset.offset.exclusive";
-pub const RESET_ON_UNSUBSCRIBE: &str = "lite.sub.reset.offset.unsubscribe";
+pub(crate) const RESET_ON_UNSUBSCRIBE: &str = "lite.sub.reset.offset.unsubscribe";
 pub const CLIENT_QUOTA: &str = "lite.sub.client.quota";
 pub const WILDCARD: &str = "lite.sub.wildcard";
 

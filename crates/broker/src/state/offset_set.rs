@@ -52,7 +52,7 @@ impl OffsetSet {
         words.map(move |(word, bits)| (*word, bits & bits_from(start, *word) & !bits_from(end, *word)))
     }
 
-    pub fn count_in(&self, offsets: Range<u64>) -> u64 {
+    pub(crate) fn count_in(&self, offsets: Range<u64>) -> u64 {
         self.words_in(&offsets).map(|(_, bits)| u64::from(bits.count_ones())).sum()
     }
 
