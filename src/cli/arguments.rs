@@ -47,6 +47,7 @@ const COMMANDS_BY_TASK: [(&str, &str); 10] = [
 /// A message broker for Apache RocketMQ clients whose commit log is a Raft log
 #[derive(Parser, Debug)]
 #[command(name = "raftmq", version, propagate_version = true)]
+#[cfg_attr(test, command(term_width = 100))]
 pub struct Cli {
     #[command(subcommand)]
     pub(crate) role: RoleArgs,

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::operations::operator::{CommonArgs, Operator, print_json};
-use crate::cli::operations::terminal::note;
+use crate::cli::operations::terminal::{is_watched, note};
 use crate::cli::target::TargetArgs;
 use crate::http_client::group::{AdminClient, ClusterResponse, ELECTION_TIMEOUT, MemberEntry, POLL_INTERVAL};
 use crate::http_client::remote_error::RemoteError;
@@ -197,9 +197,12 @@ impl Group<'_> {
         if is_json {
             return print_json(&self.operator.fetch(GetBroker { broker: self.broker.clone() }).await?);
         }
-        print_members(&self.state().await?.members)?;
-        note(&format!("These are the members of {}.", self.broker));
-        Ok(())
+        let members = self.state().await?.members;
+        // Scripts read the table line by line, so only a person gets a heading.
+        if is_watched() {
+            note(&format!("The members of {}:", self.broker));
+        }
+        print_members(&members)
     }
 }
 

@@ -60,8 +60,7 @@ pub(super) fn with_short_helps(root: Command, shows_all: bool) -> Command {
             false => flag.hide_short_help(true).hide_long_help(true),
         };
         let help_all = Arg::new("help_all").long(&HELP_ALL[2..]).action(ArgAction::HelpShort);
-        let help_all =
-            help_all.help("Print help, including all settings of a node that this command also accepts");
+        let help_all = help_all.help("Print help, with all settings of a node");
         // Hidden flags would otherwise give `--help` the long layout, with three lines for each flag.
         let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).help("Print help");
         let change =

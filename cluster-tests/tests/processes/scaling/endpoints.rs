@@ -294,6 +294,14 @@ async fn message_groups_stay_although_a_broker_group_is_down_at_the_first_send_o
         let codes = futures_util::future::join_all((0..10).map(attempt)).await;
         codes.iter().filter(|code| **code == Code::Ok).count() as u64
     };
+    wait_until("the survey of the new topic", || {
+        let metrics = FOUNDERS
+            .map(|node| http(cluster.address(node, PortKind::Admin), "GET /metrics", "", "").body)
+            .concat();
+        metrics.lines().any(|line| {
+            line.starts_with("raftmq_table_entries") && line.contains("\"spreads\"") && line.ends_with(" 1")
+        })
+    });
     cluster.kill(4);
     let of_a = stored_in(0).await;
     assert!((1..10).contains(&of_a));
