@@ -11,6 +11,7 @@ use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Backlog, is_bound, lease_of, light_backlog, lite_place};
 use crate::error::Error;
 use crate::produce::send::origin_topic;
+use crate::queue::kind::QueueKind;
 use crate::queue::light_queues::light_queues_of;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{addressee, is_retry_queue};
@@ -242,7 +243,7 @@ impl Intervention<'_> {
         let Some(Audience { settings, parties, .. }) = &self.audience else { return false };
         let [party] = &parties[..] else { return false };
         settings.kind == ConsumeType::Passively
-            && self.delivery_control.is_independent(self.group, topic)
+            && self.delivery_control.is_independent(self.group, topic, QueueKind::of_topic(topic))
             && party.filter(topic).is_some_and(|filter| !filter.matches_record(message, &mut 0))
     }
 }

@@ -12,7 +12,8 @@ use raftmq_message::properties::{self, names::TAGS};
 
 use crate::error::FilterError;
 use crate::limits::{EXPRESSION_BYTES_MAX, SQL_EXPRESSION_OPERATIONS_MAX};
-use crate::queue::retry_names::{addressee, is_retry_queue_of};
+use crate::queue::kind::QueueKind;
+use crate::queue::retry_names::addressee;
 
 /// The estimated CPU cost of parsing a record, not including its properties, in units of about 4 ns.
 pub(crate) const RECORD_PARSE_COST: usize = 64;
@@ -156,8 +157,8 @@ impl Filter {
     }
 
     /// Returns the filter with which a group reads a topic. A retry queue may hold other groups' retries too.
-    pub(crate) fn for_reader(self, group: &str, topic: &str) -> Self {
-        if is_retry_queue_of(group, topic) && !matches!(self, Self::Retries(_)) {
+    pub(crate) fn for_reader(self, group: &str, topic: &str, kind: QueueKind) -> Self {
+        if kind.holds_retries_of(group, topic) && !matches!(self, Self::Retries(_)) {
             return Self::Retries(Arc::new((group.to_owned(), self)));
         }
         self

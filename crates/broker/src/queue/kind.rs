@@ -1,29 +1,30 @@
 //! [`QueueKind`]: what a queue is for. The rest of the broker matches on it, and takes no name apart.
 
 use raftmq_message::child::is_light_queue;
-use raftmq_message::topic::{group_of_dlq_topic, group_of_retry_topic};
+use raftmq_message::topic::{is_dead_letter_queue, is_retry_queue};
 
+use crate::queue::retry_names::is_retry_queue_of;
 use crate::state::{State, is_child};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum QueueKind<'a> {
+pub enum QueueKind {
     /// A queue of a topic that producers or the broker itself send to.
     #[default]
     Ordinary,
-    /// Holds messages that consumers get again. `group` is the consumer group that would pull them. The name may
+    /// Holds messages that consumers get again. The name has the consumer group that would pull them. It may
     /// also belong to consumer groups that pop, and `retry_queues.rs` finds those.
-    Retries { group: &'a str },
+    Retries,
     /// Holds the messages that a consumer group has given up.
-    DeadLetters { group: &'a str },
+    DeadLetters,
     /// A child over the messages of its parent topic.
     LiteTopic,
     /// A child over the messages of any topics. It is queue 0 under its own name.
     LightQueue,
 }
 
-impl<'a> QueueKind<'a> {
+impl QueueKind {
     /// Returns the kind of the queue that a consumer names. A topic hides a light queue with the same name.
-    pub fn of(state: &State, topic: &'a str, queue_id: u32) -> Self {
+    pub fn of(state: &State, topic: &str, queue_id: u32) -> Self {
         if is_child(queue_id) {
             Self::LiteTopic
         } else if is_light_queue(topic) && !state.topics.has(topic) {
@@ -35,26 +36,27 @@ impl<'a> QueueKind<'a> {
 
     /// Returns the kind of the queues in which a topic stores its messages. That is never a child.
     #[inline]
-    pub fn of_topic(topic: &'a str) -> Self {
-        if let Some(group) = group_of_retry_topic(topic) {
-            Self::Retries { group }
-        } else if let Some(group) = group_of_dlq_topic(topic) {
-            Self::DeadLetters { group }
+    pub fn of_topic(topic: &str) -> Self {
+        if is_retry_queue(topic) {
+            Self::Retries
+        } else if is_dead_letter_queue(topic) {
+            Self::DeadLetters
         } else {
             Self::Ordinary
         }
     }
 
-    /// Returns the consumer group whose pulls read these retries.
-    pub(crate) fn retrying_group(self) -> Option<&'a str> {
-        match self {
-            Self::Retries { group } => Some(group),
-            Self::Ordinary | Self::DeadLetters { .. } | Self::LiteTopic | Self::LightQueue => None,
-        }
+    pub(crate) fn is_retries(self) -> bool {
+        self == Self::Retries
     }
 
-    pub(crate) fn is_retries(self) -> bool {
-        self.retrying_group().is_some()
+    /// Returns true if `topic`, which is of this kind, can hold the retries of `group`.
+    pub(crate) fn holds_retries_of(self, group: &str, topic: &str) -> bool {
+        self.is_retries() && is_retry_queue_of(group, topic)
+    }
+
+    pub(crate) fn is_lite_or_light(self) -> bool {
+        matches!(self, Self::LiteTopic | Self::LightQueue)
     }
 }
 
@@ -73,8 +75,8 @@ mod tests {
         for (topic, queue_id, kind) in [
             ("T", 3, QueueKind::Ordinary),
             ("T", FIRST_CHILD_ID, QueueKind::LiteTopic),
-            ("%RETRY%G", 0, QueueKind::Retries { group: "G" }),
-            ("%DLQ%G", 0, QueueKind::DeadLetters { group: "G" }),
+            ("%RETRY%G", 0, QueueKind::Retries),
+            ("%DLQ%G", 0, QueueKind::DeadLetters),
             ("%LMQ%lamp", 0, QueueKind::LightQueue),
             ("%LMQ%topic", 0, QueueKind::Ordinary),
             ("%LMQ%$T$chat", 0, QueueKind::Ordinary),

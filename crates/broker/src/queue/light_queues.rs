@@ -23,7 +23,12 @@ use crate::state::{CHILDREN_FEATURE_LEVEL, SubscriptionGroup, Topic, may_enter_c
 impl Replica {
     /// Members of earlier releases would drop the offsets in a light queue, so this needs the feature level.
     pub fn is_light_queue(&self, name: &str) -> bool {
-        QueueKind::of(self.state(), name, 0) == QueueKind::LightQueue && self.allows_light_name(name)
+        self.serves_as_light_queue(name, QueueKind::of(self.state(), name, 0))
+    }
+
+    /// Like [`Self::is_light_queue`], for a name whose kind is known.
+    pub(crate) fn serves_as_light_queue(&self, name: &str, kind: QueueKind) -> bool {
+        kind == QueueKind::LightQueue && self.allows_light_name(name)
     }
 
     /// Returns true for a light queue that has had a message, or in which a consumer group has an offset.
@@ -73,10 +78,15 @@ impl Replica {
     }
 
     /// Returns the group and the topic under which reads are counted. All devices share one series.
-    pub(crate) fn counted_names<'a>(&self, group: &'a str, topic: &'a str) -> (&'a str, &'a str) {
+    pub(crate) fn counted_names<'a>(
+        &self,
+        group: &'a str,
+        topic: &'a str,
+        kind: QueueKind,
+    ) -> (&'a str, &'a str) {
         (
             if self.is_device_group(group) { LIGHT_QUEUE_PREFIX } else { group },
-            if self.is_light_queue(topic) { LIGHT_QUEUE_PREFIX } else { topic },
+            if self.serves_as_light_queue(topic, kind) { LIGHT_QUEUE_PREFIX } else { topic },
         )
     }
 }

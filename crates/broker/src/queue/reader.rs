@@ -44,7 +44,7 @@ impl<'a> QueueReader<'a> {
         Self { store, state, archive: None, topic, queue_id }
     }
 
-    pub fn kind(&self) -> QueueKind<'a> {
+    pub fn kind(&self) -> QueueKind {
         QueueKind::of(self.state, self.topic, self.queue_id)
     }
 

@@ -8,8 +8,8 @@
 //! The retries of a topic with priorities have one queue id for each priority. Queue 0 decides who owns all.
 
 use raftmq_access::{Action, Actions, Need};
+use raftmq_message::topic::group_of_retry_topic;
 
-use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::may_be_spare_stem;
 use crate::queue::retry_names::possible_pairs;
 pub use crate::queue::retry_names::{
@@ -68,7 +68,7 @@ pub(crate) fn popping_owners(state: &State, name: &str) -> Vec<String> {
 /// Returns the group that pulls its retries from a topic, if it exists or has left its offset there.
 pub(crate) fn pulling_owner<'a>(state: &State, name: &'a str) -> Option<&'a str> {
     let exists = |group: &&str| state.groups.has(group) || state.offsets.get(group, name, 0).is_some();
-    QueueKind::of_topic(name).retrying_group().filter(exists)
+    group_of_retry_topic(name).filter(exists)
 }
 
 /// Returns true if a retry queue belongs to pairs alone, so that it must get no message for a group's pulls.
@@ -97,8 +97,7 @@ pub fn require_topic<E>(
     let mut owners = popping_owners(state, name);
     let is_pulled = pulling_owner(state, name).is_some();
     // A request that producers may make shows no message.
-    let is_for_puller =
-        reader == QueueKind::of_topic(name).retrying_group() || is_pulled && actions.contains(Action::Pub);
+    let is_for_puller = reader == group_of_retry_topic(name) || is_pulled && actions.contains(Action::Pub);
     if owners.is_empty() || is_for_puller {
         return require(Need::topic(name, actions));
     }

@@ -12,9 +12,9 @@ use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
-use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
+use crate::queue::retry_names::popped_topic;
 use crate::replica::Replica;
-use crate::state::{DEPLOYMENT_FEATURE_LEVEL, Family, SubscriptionGroup, is_child};
+use crate::state::{DEPLOYMENT_FEATURE_LEVEL, Family, SubscriptionGroup};
 
 /// One reader in one queue.
 #[derive(Clone, Copy)]
@@ -22,6 +22,7 @@ pub(crate) struct Reading<'a> {
     pub(crate) group: &'a SubscriptionGroup,
     pub(crate) topic: &'a str,
     pub(crate) queue_id: u32,
+    pub(crate) kind: QueueKind,
     pub(crate) filter: &'a Filter,
 }
 
@@ -63,11 +64,11 @@ impl DeliveryControl {
     /// # Errors
     /// Returns the time after which the reader should ask again.
     pub(crate) fn admit(&self, reading: Reading<'_>, found: usize) -> Result<usize, Duration> {
-        let Reading { group, topic, queue_id, .. } = reading;
+        let Reading { group, topic, queue_id, kind, .. } = reading;
         let Some(limit) = group.rate_limit().filter(|_| found > 0) else { return Ok(found) };
         // A receive looks at only some lite topics of a parent, and a turn of its own would put a low priority before a higher one.
         let state = self.replica.state();
-        let has_one_turn = is_child(queue_id)
+        let has_one_turn = kind == QueueKind::LiteTopic
             || state.topics.get(popped_topic(&group.name, topic)).is_some_and(|topic| topic.has_priorities());
         self.pace.admit(&group.name, limit, (topic, if has_one_turn { 0 } else { queue_id }), found)
     }
@@ -83,8 +84,8 @@ impl DeliveryControl {
     }
 
     /// Returns true if the other consumers cannot affect a pull that brings its own filter. The read policy of such a pull is empty.
-    pub(crate) fn is_independent(&self, group: &str, topic: &str) -> bool {
-        !is_retry_queue_of(group, topic)
+    pub(crate) fn is_independent(&self, group: &str, topic: &str, kind: QueueKind) -> bool {
+        !kind.holds_retries_of(group, topic)
             && self.subscriptions.is_unanimous(group)
             && !self.has_recorded_filters(group)
             && !self.has_family(group)
@@ -106,7 +107,7 @@ impl DeliveryControl {
             return ReadPolicy { ignores_lanes: self.has_family(name), ..ReadPolicy::default() };
         }
         let own = audience.own.as_ref().map(|own| &own.shared);
-        if is_retry_queue_of(name, reading.topic) {
+        if reading.kind.holds_retries_of(name, reading.topic) {
             // A consumer that does not subscribe to its retries reads this queue like any other.
             let own = own.filter(|own| own.get(reading.topic).is_some());
             return own
@@ -126,7 +127,7 @@ impl DeliveryControl {
         if *reading.filter == Filter::All {
             return ReadPolicy::default();
         }
-        if is_retry_queue_of(name, reading.topic) {
+        if reading.kind.holds_retries_of(name, reading.topic) {
             return self.read_policy_of_retries(name, RetryFilter::OfTopic(reading.filter.clone()));
         }
         // The usual pop has the one filter that all consumers have registered.
@@ -159,11 +160,8 @@ impl DeliveryControl {
     }
 
     /// Returns true if a reader's own messages can reach it as retries.
-    pub(crate) fn can_defer(&self, Reading { group, topic, queue_id, .. }: Reading<'_>) -> bool {
-        let kind = QueueKind::of(self.replica.state(), topic, queue_id);
-        !matches!(kind, QueueKind::LiteTopic | QueueKind::LightQueue)
-            && group.retry_queues > 0
-            && self.deferral(&group.name) == Verdict::Defer
+    pub(crate) fn can_defer(&self, Reading { group, kind, .. }: Reading<'_>) -> bool {
+        !kind.is_lite_or_light() && group.retry_queues > 0 && self.deferral(&group.name) == Verdict::Defer
     }
 
     /// Until an upgrade is finished, retries are not filtered, because one that nobody takes would block its queue.
@@ -200,7 +198,7 @@ impl DeliveryControl {
         registered: Option<&Filter>,
         may_retry: bool,
     ) -> ReadPolicy {
-        let Reading { group, topic, queue_id, filter: own } = reading;
+        let Reading { group, topic, kind, filter: own, .. } = reading;
         if *own == Filter::All {
             return ReadPolicy::default();
         }
@@ -208,9 +206,8 @@ impl DeliveryControl {
         if list.iter().all(|rival| rival.filter == *own) {
             return ReadPolicy::default();
         }
-        let kind = QueueKind::of(self.replica.state(), topic, queue_id);
         // The messages of children have no retries.
-        let is_child = matches!(kind, QueueKind::LiteTopic | QueueKind::LightQueue);
+        let is_child = kind.is_lite_or_light();
         let deferral = self.deferral(&group.name);
         let rivals = Rivals {
             list,

@@ -104,9 +104,8 @@ pub(crate) fn takes_retry(
         None => !state.offsets.has_begun(group, origin),
     };
     // A retry does not tell whether its message was read through a light queue or among dead letters.
-    let hides_origin = |topic| {
-        matches!(QueueKind::of(state, topic, 0), QueueKind::LightQueue | QueueKind::DeadLetters { .. })
-    };
+    let hides_origin =
+        |topic| matches!(QueueKind::of(state, topic, 0), QueueKind::LightQueue | QueueKind::DeadLetters);
     takes || own.topics().any(hides_origin)
 }
 

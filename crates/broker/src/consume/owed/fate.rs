@@ -6,7 +6,7 @@ use std::ops::Range;
 use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, retry_topic};
+use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic, group_of_dlq_topic, retry_topic};
 use raftmq_store::{IndexFiles, LogSlice, StoreError};
 
 use super::backlog::Backlog;
@@ -15,7 +15,6 @@ use super::light::light_backlog;
 use crate::produce::delay::waiting::still_waits;
 use crate::produce::send::{origin_message_id, origin_topic};
 use crate::queue::child_reader::ChildReader;
-use crate::queue::kind::QueueKind;
 use crate::queue::light_queues::{light_queue, light_queues_of};
 use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
@@ -87,12 +86,12 @@ pub fn topic_of_child_copies<'a>(message: &RecordView<'a>) -> Option<&'a str> {
 
 /// Returns true if a record in one of the [`topics_of_copies`] is meant for this consumer group.
 pub fn is_copy_for(group: &str, record: &RecordView<'_>) -> bool {
-    match QueueKind::of_topic(record.topic()) {
+    match group_of_dlq_topic(record.topic()) {
         _ if record.topic() == SCHEDULE_TOPIC => {
             record.property(names::REAL_TOPIC) == Some(&retry_topic(group))
         }
-        QueueKind::DeadLetters { group: owner } => owner == group,
-        _ => addressee(record) == Some(group),
+        Some(owner) => owner == group,
+        None => addressee(record) == Some(group),
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, group_of_dlq_topic, retry_topic};
 use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 
@@ -16,7 +16,6 @@ use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::LEASE_END_BYTES_MAX;
 use crate::metadata::TopicRegistry;
 use crate::produce::send::{FailedDelivery, SendEncoder};
-use crate::queue::kind::QueueKind;
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
@@ -245,7 +244,7 @@ pub(super) fn consumed_topic(state: &State, group: &str, retry: &RecordView<'_>)
     let dead_letters = others
         .into_iter()
         .map(|commit| commit.topic)
-        .find(|topic| matches!(QueueKind::of_topic(topic), QueueKind::DeadLetters { group: owner } if owner != group));
+        .find(|topic| group_of_dlq_topic(topic).is_some_and(|owner| owner != group));
     Some(dead_letters.unwrap_or_else(|| named.to_owned()))
 }
 

@@ -29,13 +29,14 @@ use crate::limits::{
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::send::FailedDelivery;
 use crate::queue::filter::Filter;
+use crate::queue::kind::QueueKind;
 use crate::queue::queues::QueueLookup;
 use crate::queue::retry_queues::{Pair, retry_queue_count};
 use crate::queue::sources::Obstacle;
 use crate::replica::Replica;
 use crate::state::{
     DeferredCommand, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
-    SubscriptionGroup, Topic, short_id,
+    SubscriptionGroup, Topic, is_child, short_id,
 };
 
 /// The searches of one round stop at this cost, so that other tasks get their turn.
@@ -143,6 +144,8 @@ pub(super) struct SubscriptionPlan<'a> {
     pub(super) round: &'a mut RoundPlan,
     group: &'a str,
     topic: &'a str,
+    /// The kind of `topic` in this round.
+    kind: QueueKind,
     /// Empty if the subscription has no retry queue.
     retry_topic: String,
     retry_queues: u32,
@@ -198,6 +201,7 @@ impl<'a> SubscriptionPlan<'a> {
             round,
             group,
             topic,
+            kind: QueueKind::of(sources.replica.state(), topic, 0),
             retry_queues: retry_queue_count(sources.replica.state(), group, &retry_topic),
             retry_topic,
             cursors: HashMap::default(),
@@ -356,6 +360,16 @@ impl<'a> SubscriptionPlan<'a> {
         if is_retry { &self.retry_topic } else { self.topic }
     }
 
+    fn kind_of(&self, source: Source) -> QueueKind {
+        if source.is_retry {
+            QueueKind::Retries
+        } else if is_child(source.queue_id) {
+            QueueKind::LiteTopic
+        } else {
+            self.kind
+        }
+    }
+
     fn queue_of(&self, source: Source) -> PopQueue {
         PopQueue {
             group: self.group.to_owned(),
@@ -365,7 +379,11 @@ impl<'a> SubscriptionPlan<'a> {
     }
 
     fn filter_of(&self, receive: &Receive, Source { is_retry, .. }: Source) -> Filter {
-        if is_retry { Filter::All.for_reader(self.group, &self.retry_topic) } else { receive.filter.clone() }
+        if is_retry {
+            Filter::All.for_reader(self.group, &self.retry_topic, QueueKind::Retries)
+        } else {
+            receive.filter.clone()
+        }
     }
 
     /// Returns a queue's leases, and its first offset that was never popped if the group has begun the queue.
@@ -448,6 +466,7 @@ impl<'a> SubscriptionPlan<'a> {
             group: &collection.group,
             topic: &topic.name,
             queue_id: source.queue_id,
+            kind: self.kind_of(source),
             filter: &receive.filter,
         };
         let mut allowed = self.sources.delivery_control.admit(reading, count).unwrap_or(0);
@@ -547,7 +566,13 @@ impl<'a> SubscriptionPlan<'a> {
 
     fn reading_of_redelivery<'c>(&'c self, collection: &'c Collection<'_>, source: Source) -> Reading<'c> {
         let Collection { group, receive, .. } = collection;
-        Reading { group, topic: self.topic, queue_id: source.queue_id, filter: &receive.filter }
+        Reading {
+            group,
+            topic: self.topic,
+            queue_id: source.queue_id,
+            kind: self.kind_of(Source::of_topic(source.queue_id)),
+            filter: &receive.filter,
+        }
     }
 
     /// Returns true if a message in flight has to wait for another consumer, because only that one's filter matches it.
@@ -653,8 +678,13 @@ impl<'a> SubscriptionPlan<'a> {
     ) -> Option<(ScanResult, Vec<LogSlice>)> {
         let receive = collection.receive;
         let topic = self.topic_of(source);
-        let reading =
-            Reading { group: &collection.group, topic, queue_id: source.queue_id, filter: &receive.filter };
+        let reading = Reading {
+            group: &collection.group,
+            topic,
+            queue_id: source.queue_id,
+            kind: self.kind_of(source),
+            filter: &receive.filter,
+        };
         let kept = &mut collection.read_policies[usize::from(source.is_retry)];
         let read_policy = kept
             .take()
@@ -684,6 +714,7 @@ impl<'a> SubscriptionPlan<'a> {
             group: self.group,
             topic,
             queue_id: source.queue_id,
+            kind: self.kind_of(source),
             offset: offset.cast_signed(),
             max_messages,
             max_bytes,

@@ -37,8 +37,9 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::group_clock::GroupClock;
 use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::filter::Filter;
+use crate::queue::kind::QueueKind;
 use crate::queue::queues::QueueLookup;
-use crate::queue::retry_queues::{Pair, is_retry_queue, popped_topic, retry_queue_count};
+use crate::queue::retry_queues::{Pair, popped_topic, retry_queue_count};
 use crate::replica::Replica;
 use crate::state::{
     LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, ReadingStep, Receipt, SkipCause,
@@ -110,9 +111,11 @@ impl PopService {
     /// # Errors
     /// The receive is invalid or not permitted, or this member does not lead or has ceased to.
     pub async fn receive(&self, mut receive: Receive) -> Result<Option<Popped>, Error> {
+        let kind = QueueKind::of(self.parts.sources.replica.state(), &receive.topic, 0);
         // The messages of children are never carried or retried by a copy.
-        receive.is_orderly |= receive.is_lite || self.parts.sources.replica.is_light_queue(&receive.topic);
-        check_topic(&receive.topic)?;
+        receive.is_orderly |=
+            receive.is_lite || self.parts.sources.replica.serves_as_light_queue(&receive.topic, kind);
+        check_topic(&receive.topic, kind)?;
         if receive.is_push() && receive.max_messages > POP_MESSAGES_MAX {
             receive.max_messages = push_batch::messages_for(&self.parts.sources, &receive);
         } else {
@@ -143,8 +146,9 @@ impl PopService {
                 took_ms: 0,
             };
             let retry_topic = batch.is_retry.then(|| self.retry_queue(&group, &topic)).flatten();
-            let read = retry_topic.as_deref().unwrap_or(&topic);
-            let (reader, read) = self.parts.sources.replica.counted_names(&group, read);
+            let (read, kind) =
+                retry_topic.as_deref().map_or((topic.as_str(), kind), |name| (name, QueueKind::Retries));
+            let (reader, read) = self.parts.sources.replica.counted_names(&group, read, kind);
             let queue_id = if is_child(batch.queue_id) { 0 } else { batch.queue_id };
             self.traffic.add(read, queue_id, TrafficKind::Got(reader), got);
             batch.records.iter().take(1).for_each(|first| self.traffic.record_delivery(read, first));
@@ -341,7 +345,8 @@ impl PopService {
         let sources = &self.parts.sources;
         let state = sources.replica.state();
         let store = sources.replica.store();
-        check_topic(topic)?;
+        let kind = QueueKind::of(self.parts.sources.replica.state(), topic, 0);
+        check_topic(topic, kind)?;
         check_message_count(max_messages)?;
         let settings = sources.replica.popping_group(group, topic)?;
         let config = readable_topic(&sources.replica, &sources.dynamic_config, &settings, topic)?;
@@ -362,8 +367,8 @@ impl PopService {
         let mut max_messages = max_messages;
         let mut max_bytes = PULL_BYTES_MAX;
         for Source { is_retry, queue_id } in order.sources(None) {
-            let topic = if is_retry { retries.as_str() } else { topic };
-            let filter = if is_retry { Filter::All.for_reader(group, topic) } else { Filter::All };
+            let (topic, kind) = if is_retry { (retries.as_str(), QueueKind::Retries) } else { (topic, kind) };
+            let filter = if is_retry { Filter::All.for_reader(group, topic, kind) } else { Filter::All };
             let (min, max) = sources.queues.offset_bounds(topic, queue_id);
             let cursor = state.pops.cursor(&PopQueue { group: group.into(), topic: topic.into(), queue_id });
             let mut next = cursor.unwrap_or(0).max(min);
@@ -372,6 +377,7 @@ impl PopService {
                     group,
                     topic,
                     queue_id,
+                    kind,
                     offset: next.cast_signed(),
                     max_messages,
                     max_bytes,
@@ -437,8 +443,8 @@ async fn committed_in_time<T>(outcome: impl Future<Output = Result<T, Error>>) -
     in_time(outcome).await?
 }
 
-fn check_topic(topic: &str) -> Result<(), Error> {
-    if is_retry_queue(topic) {
+fn check_topic(topic: &str, kind: QueueKind) -> Result<(), Error> {
+    if kind.is_retries() {
         return Err(Error::InvalidPop(format!(
             "cannot pop {topic}, because it is a retry topic. A pop of the original topic returns its \
              retries too"

@@ -12,6 +12,7 @@ use crate::error::{Error, NotServing};
 use crate::limits::ARCHIVE_PULL_WAIT_MAX;
 use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::filter::Filter;
+use crate::queue::kind::QueueKind;
 use crate::replica::Replica;
 use crate::state::NEVER;
 
@@ -21,6 +22,7 @@ pub(crate) struct ColdRead {
     group: String,
     topic: String,
     queue_id: u32,
+    kind: QueueKind,
     offset: i64,
     max_messages: usize,
     max_bytes: usize,
@@ -29,11 +31,13 @@ pub(crate) struct ColdRead {
 
 impl ColdRead {
     pub(crate) fn of(search: &QueueSearch<'_>) -> Self {
-        let QueueSearch { group, topic, queue_id, offset, max_messages, max_bytes, filter, .. } = *search;
+        let QueueSearch { group, topic, queue_id, kind, offset, max_messages, max_bytes, filter, .. } =
+            *search;
         Self {
             group: group.to_owned(),
             topic: topic.to_owned(),
             queue_id,
+            kind,
             offset,
             max_messages,
             max_bytes,
@@ -42,12 +46,14 @@ impl ColdRead {
     }
 
     fn search(&self) -> QueueSearch<'_> {
-        let Self { ref group, ref topic, queue_id, offset, max_messages, max_bytes, ref filter } = *self;
+        let Self { ref group, ref topic, queue_id, kind, offset, max_messages, max_bytes, ref filter } =
+            *self;
         // A load gives its reader nothing. The search that follows it checks the topics.
         QueueSearch {
             group,
             topic,
             queue_id,
+            kind,
             offset,
             max_messages,
             max_bytes,

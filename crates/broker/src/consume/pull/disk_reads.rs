@@ -163,6 +163,7 @@ mod tests {
                 group: "G",
                 topic: "T",
                 queue_id: 0,
+                kind: crate::queue::QueueKind::Ordinary,
                 offset,
                 max_messages: 32,
                 max_bytes: 256_000,

@@ -19,6 +19,7 @@ use crate::limits::PULL_BYTES_MAX;
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::filter::Filter;
+use crate::queue::kind::QueueKind;
 use crate::replica::{ReadRole, Replica};
 use crate::state::{NEVER, SubscriptionGroup, Topic, perm};
 
@@ -95,6 +96,7 @@ pub(super) struct ValidPull {
     pub(super) group: Arc<SubscriptionGroup>,
     pub(super) topic: Arc<Topic>,
     pub(super) queue_id: u32,
+    kind: QueueKind,
     pub(super) connection: u64,
     pub(super) offset: i64,
     pub(super) max_messages: usize,
@@ -116,6 +118,7 @@ impl ValidPull {
         QueueSearch {
             group: &self.group.name,
             topic: &topic.name,
+            kind: self.kind,
             queue_id,
             offset,
             max_messages,
@@ -128,7 +131,13 @@ impl ValidPull {
     }
 
     pub(super) fn reading(&self) -> Reading<'_> {
-        Reading { group: &self.group, topic: &self.topic.name, queue_id: self.queue_id, filter: &self.filter }
+        Reading {
+            group: &self.group,
+            topic: &self.topic.name,
+            queue_id: self.queue_id,
+            kind: self.kind,
+            filter: &self.filter,
+        }
     }
 }
 
@@ -180,13 +189,14 @@ impl PullValidator {
 
     pub(super) fn validate(&self, pull: &PullRequest<'_>) -> Result<ValidPull, Error> {
         let group = pull.group.clone();
+        let kind = QueueKind::of(self.replica.state(), pull.topic, 0);
         let version = match pull.filter {
             PullFilter::Subscription { version } => Some(version),
             PullFilter::Expression { .. } => None,
         };
-        let mut audience = self.audience_of(&group.name, pull.topic, pull.connection, version);
+        let mut audience = self.audience_of(&group.name, pull.topic, kind, pull.connection, version);
         let (topic, queue_id, filter) =
-            self.check_permissions(&group, pull.topic, pull.queue_id, || match pull.filter {
+            self.check_permissions(&group, pull.topic, kind, pull.queue_id, || match pull.filter {
                 PullFilter::Subscription { version } => {
                     self.subscription_filter(&group, pull.topic, version, &mut audience)
                 }
@@ -194,7 +204,7 @@ impl PullValidator {
                     Ok(self.delivery_control.filters.parse(expression, expression_type)?)
                 }
             })?;
-        let (reader, read) = self.replica.counted_names(&group.name, pull.topic);
+        let (reader, read) = self.replica.counted_names(&group.name, pull.topic, kind);
         self.traffic.record_pull(
             reader,
             read,
@@ -206,7 +216,7 @@ impl PullValidator {
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
         let messages_max = self.dynamic_config.current().pull_messages_max();
-        let reading = Reading { group: &group, topic: pull.topic, queue_id, filter: &filter };
+        let reading = Reading { group: &group, topic: pull.topic, queue_id, kind, filter: &filter };
         Ok(ValidPull {
             read_policy: self.read_policy_of(reading, audience.as_ref(), pull.repeats_below),
             repeats_below: pull.repeats_below,
@@ -214,6 +224,7 @@ impl PullValidator {
             group,
             topic,
             queue_id,
+            kind,
             connection: pull.connection,
             offset: pull.offset,
             max_messages: usize::try_from(pull.max_messages).unwrap_or(0).clamp(1, messages_max),
@@ -232,13 +243,16 @@ impl PullValidator {
         // The cast cannot overflow, because queue ids have at most 31 bits.
         let name = &valid_pull.topic.name;
         let queue_id = valid_pull.queue_id as i32;
-        let mut audience = self.audience_of(&group.name, name, valid_pull.connection, valid_pull.version);
+        let kind = QueueKind::of(self.replica.state(), name, 0);
+        let mut audience =
+            self.audience_of(&group.name, name, kind, valid_pull.connection, valid_pull.version);
         let (topic, _, filter) =
-            self.check_permissions(&group, name, queue_id, || match valid_pull.version {
+            self.check_permissions(&group, name, kind, queue_id, || match valid_pull.version {
                 Some(version) => self.subscription_filter(&group, name, version, &mut audience),
                 None => Ok(valid_pull.filter.clone()),
             })?;
         (valid_pull.group, valid_pull.topic, valid_pull.filter) = (group, topic, filter);
+        valid_pull.kind = kind;
         valid_pull.read_policy =
             self.read_policy_of(valid_pull.reading(), audience.as_ref(), valid_pull.repeats_below);
         valid_pull.is_broadcast = audience.as_ref().is_some_and(Audience::is_broadcasting);
@@ -251,10 +265,11 @@ impl PullValidator {
         &self,
         group: &str,
         topic: &str,
+        kind: QueueKind,
         connection: u64,
         version: Option<i64>,
     ) -> Option<Audience> {
-        if version.is_none() && self.delivery_control.is_independent(group, topic) {
+        if version.is_none() && self.delivery_control.is_independent(group, topic, kind) {
             return None;
         }
         // A pull that brings its filter is served before any heartbeat, and the filters in the log count for it too.
@@ -291,6 +306,7 @@ impl PullValidator {
         &self,
         group: &SubscriptionGroup,
         name: &str,
+        kind: QueueKind,
         queue_id: i32,
         filter: impl FnOnce() -> Result<Filter, Error>,
     ) -> Result<(Arc<Topic>, u32, Filter), Error> {
@@ -301,7 +317,7 @@ impl PullValidator {
         let queues = topic.read_queues;
         let queue = u32::try_from(queue_id).ok().filter(|id| *id < queues);
         let none = || Error::NoReadQueue { topic: name.to_owned(), queue_id, queues };
-        Ok((topic, queue.ok_or_else(none)?, filter()?.for_reader(&group.name, name)))
+        Ok((topic, queue.ok_or_else(none)?, filter()?.for_reader(&group.name, name, kind)))
     }
 
     /// Returns the filter of the consumer's subscription to a topic. Fails if `version`, the client's version of the
@@ -384,8 +400,11 @@ impl PullValidator {
                         operations: 1,
                         took_ms: found.elapsed.as_millis() as u64,
                     };
-                    let (group, topic) =
-                        self.replica.counted_names(&valid_pull.group.name, &valid_pull.topic.name);
+                    let (group, topic) = self.replica.counted_names(
+                        &valid_pull.group.name,
+                        &valid_pull.topic.name,
+                        valid_pull.kind,
+                    );
                     self.traffic.add(topic, valid_pull.queue_id, TrafficKind::Got(group), got);
                     if let Some(first) = records.first() {
                         self.traffic.record_delivery(topic, first);

@@ -11,8 +11,8 @@ use crate::queue::archived::{ArchiveView, archived_slice};
 use crate::queue::child_reader::ChildReader;
 use crate::queue::denied_topics::{DeniedTopics, TopicCheck};
 use crate::queue::filter::Filter;
+use crate::queue::kind::QueueKind;
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_names::is_retry_queue;
 use crate::queue::sources::{
     ArchiveSource, ChildConsumer, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
@@ -45,6 +45,7 @@ pub(crate) struct QueueSearch<'a> {
     pub(crate) group: &'a str,
     pub(crate) topic: &'a str,
     pub(crate) queue_id: u32,
+    pub(crate) kind: QueueKind,
     /// The first offset to return. Negative if the client has sent a negative value.
     pub(crate) offset: i64,
     pub(crate) max_messages: usize,
@@ -308,7 +309,7 @@ pub(crate) fn find(
         let family = state
             .lanes
             .family_of(search.group)
-            .filter(|_| !is_retry_queue(search.topic) && !search.read_policy.ignores_lanes());
+            .filter(|_| !search.kind.is_retries() && !search.read_policy.ignores_lanes());
         let QueueSearch { group, filter, read_policy, .. } = *search;
         let judge = Judge { state, group, filter, read_policy, family: family.as_deref() };
         let found = find_in_queue(replica, search, judge, reach);
@@ -421,6 +422,7 @@ mod tests {
             group: "g",
             topic: "t",
             queue_id: 0,
+            kind: QueueKind::Ordinary,
             offset,
             max_messages: 32,
             max_bytes: 1000,

@@ -8,7 +8,7 @@ use crate::queue::kind::QueueKind;
 
 /// Returns true if a client cannot set this property in a message to a queue of this kind.
 #[inline]
-pub(super) fn is_broker_property(name: &str, kind: QueueKind<'_>) -> bool {
+pub(super) fn is_broker_property(name: &str, kind: QueueKind) -> bool {
     match name {
         // The broker adds these to every message.
         names::MSG_REGION | names::TRACE_ON | names::CLUSTER => true,
@@ -36,6 +36,6 @@ pub(super) fn is_broker_property(name: &str, kind: QueueKind<'_>) -> bool {
 }
 
 /// Returns the properties of a client's message to a queue of this kind without those that only the broker sets.
-pub fn remove_broker_properties(list: &str, kind: QueueKind<'_>) -> String {
+pub fn remove_broker_properties(list: &str, kind: QueueKind) -> String {
     properties::from_pairs(properties::iter(list).filter(|(name, _)| !is_broker_property(name, kind)))
 }

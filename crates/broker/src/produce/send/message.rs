@@ -21,7 +21,7 @@ mod topic_cache;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftmq_message::topic::{is_forbidden_to_send, validate_topic};
+use raftmq_message::topic::{group_of_retry_topic, is_forbidden_to_send, validate_topic};
 
 use super::dead_letter::{ReconsumeCount, dead_letter_group};
 use super::records::{
@@ -70,7 +70,7 @@ pub(super) fn encode_send(
         by_priority.or_else(|| children::queue_of_lite_topic(topic, send.queue_id, send.properties));
     let queue_id = choose_queue(settings, topic, own_queue.unwrap_or(send.queue_id))?;
     let queue_id = if by_priority.is_none() && state.barriers.funnels(name) { 0 } else { queue_id };
-    let dead_letter_group = match kind.retrying_group() {
+    let dead_letter_group = match kind.is_retries().then_some(name).and_then(group_of_retry_topic) {
         Some(group) => {
             let reconsume_count =
                 ReconsumeCount { times: send.reconsume_times, max: send.max_reconsume_times };
@@ -99,7 +99,7 @@ fn missing_topic(name: &str) -> SendError {
     if is_forbidden_to_send(name) {
         return Error::SendForbidden(name.to_owned()).into();
     }
-    SendError::Missing(match QueueKind::of_topic(name).retrying_group() {
+    SendError::Missing(match group_of_retry_topic(name) {
         Some(group) => MissingTarget::Retry(group.to_owned()),
         None => MissingTarget::Topic,
     })

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, group_of_retry_topic, retry_topic};
 
 use super::full_disks::FullDisk;
 use crate::consume::owed::{self, Backlog};
 use crate::produce::transactions::OpenTransactions;
-use crate::queue::kind::QueueKind;
 use crate::queue::retry_queues::Pair;
 use crate::replica::Replica;
 use crate::retain::claims::{Claim, Rules};
@@ -45,7 +44,7 @@ impl Survey {
 
     /// Returns the claims on a topic's messages that follow from settings alone.
     pub(super) fn standing_claims(&self, topic: &str) -> Vec<Claim> {
-        let group = QueueKind::of_topic(topic).retrying_group().filter(|_| self.rules.has_archive);
+        let group = group_of_retry_topic(topic).filter(|_| self.rules.has_archive);
         let marks = group.and_then(|group| self.own_time(&dlq_topic(group))).map(Claim::ResendMarks);
         [Claim::of_topic(self.own_time(topic))].into_iter().chain(marks).collect()
     }

@@ -2,10 +2,10 @@
 
 use raftmq_api::*;
 use raftmq_broker::consume::owed::{Fate, Passage, is_bound, light_readers, lite_place};
-use raftmq_broker::queue::QueueKind;
 use raftmq_broker::queue::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
 use raftmq_broker::state::SkipCause;
 use raftmq_message::RecordView;
+use raftmq_message::topic::group_of_dlq_topic;
 
 use super::local::LocalMember;
 use super::messages::BODY_BYTES_MAX;
@@ -45,7 +45,7 @@ impl LocalMember {
         }
         let consumption: Vec<_> = groups.into_iter().map(consumption).collect();
         let mut message = self.decode(&record, BODY_BYTES_MAX, &mut 0)?;
-        if let (QueueKind::DeadLetters { group }, Some(letter)) = (QueueKind::of_topic(topic), &view) {
+        if let (Some(group), Some(letter)) = (group_of_dlq_topic(topic), &view) {
             message.resent_ms = self.resent_ms(group, letter).ok().flatten();
         }
         let mut timeline = view.map(|message| self.timeline(&message, &consumption)).unwrap_or_default();

@@ -74,7 +74,7 @@ pub(super) struct MessageEncoder<'a> {
     pub(super) keys: &'a ProducerKeys,
     pub(super) send: &'a SendRequest<'a>,
     /// The kind of the topic that the request names.
-    pub(super) kind: QueueKind<'a>,
+    pub(super) kind: QueueKind,
     pub(super) children: ChildCheck<'a>,
     pub(super) queue_id: i32,
     /// Group to whose dead letter topic the message goes, if any.

@@ -15,7 +15,7 @@ use crate::state::MessageType;
 pub(super) struct PropertyScan<'a> {
     /// All properties, as they were received.
     list: &'a str,
-    kind: QueueKind<'a>,
+    kind: QueueKind,
     pub(super) unique_key: Option<&'a str>,
     /// True if the message has a property that only the broker may set.
     has_broker_properties: bool,
@@ -29,7 +29,7 @@ pub(super) struct PropertyScan<'a> {
 
 impl<'a> PropertyScan<'a> {
     /// Scans the encoded properties of a message to a queue of this kind in one pass. Fails if `DELAY` is not a number.
-    pub(super) fn new(list: &'a str, kind: QueueKind<'a>) -> Result<Self, Error> {
+    pub(super) fn new(list: &'a str, kind: QueueKind) -> Result<Self, Error> {
         let mut scanned = Self { list, kind, ..Self::default() };
         for (key, value) in properties::iter(list) {
             match key {
