@@ -53,4 +53,4 @@ pub use broker::{
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
 pub use raftmq_archive as archive;
-pub use replica::{ReadRole, Replica};
+pub use replica::Replica;

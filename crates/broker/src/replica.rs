@@ -21,7 +21,7 @@ use crate::state::{CONFIRMATION_FEATURE_LEVEL, Incident, State, SubscriptionGrou
 
 /// Role in which a member serves a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadRole {
+pub(crate) enum ReadRole {
     /// The leader has every acknowledged message and accepts consumer offsets.
     Leader,
     /// A follower may lag behind the leader.

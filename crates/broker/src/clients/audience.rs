@@ -8,13 +8,13 @@ use super::subscriptions::{MemberSubscriptions, Subscriptions};
 
 /// The default stands for a consumer group of which no consumer has registered.
 #[derive(Clone, Debug, Default)]
-pub struct Audience {
+pub(crate) struct Audience {
     /// The settings of the latest heartbeat.
-    pub settings: ConsumeSettings,
+    pub(crate) settings: ConsumeSettings,
     /// The subscriptions of each party.
-    pub parties: Arc<[Arc<Subscriptions>]>,
+    pub(crate) parties: Arc<[Arc<Subscriptions>]>,
     /// The subscriptions of the member that reads, if they are known.
-    pub own: Option<MemberSubscriptions>,
+    pub(crate) own: Option<MemberSubscriptions>,
 }
 
 /// Returns true if these parties subscribe differently.
@@ -29,7 +29,7 @@ impl Audience {
     }
 
     /// Returns true if the reader broadcasts or, without a known reader, if all consumers do.
-    pub fn is_broadcasting(&self) -> bool {
+    pub(crate) fn is_broadcasting(&self) -> bool {
         let broadcasts = |party: &Arc<Subscriptions>| party.model == MessageModel::Broadcasting;
         match &self.own {
             Some(own) => broadcasts(&own.shared),
@@ -44,7 +44,7 @@ impl Audience {
 }
 
 /// The part of the registry that reads need, whichever type its connections have.
-pub trait SubscriptionLookup: Send + Sync {
+pub(crate) trait SubscriptionLookup: Send + Sync {
     /// Returns the audience of a consumer group for the member on a connection; `None` if the group has no members.
     fn audience(&self, group: &str, connection: Option<u64>) -> Option<Audience>;
     /// Returns true if the consumers of a consumer group share its messages and subscribe alike, or if it has none. This

@@ -35,7 +35,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-pub use audience::{Audience, SubscriptionLookup};
+pub(crate) use audience::{Audience, SubscriptionLookup};
 pub use data::{
     Client, Connection, ConsumeFromWhere, ConsumeSettings, ConsumeType, ConsumerData, MessageModel,
     Subscription,
@@ -44,4 +44,4 @@ pub use members::{accepting_broker, remote_connection_id};
 pub use queries::{ClientRegistration, ConsumerGroupInfo, ListedClient};
 pub(crate) use registry::ClientCounts;
 pub use registry::{ClientRegistry, HeartbeatEffect};
-pub use subscriptions::{CompiledSubscription, MemberSubscriptions, Subscriptions};
+pub use subscriptions::{CompiledSubscription, Subscriptions};

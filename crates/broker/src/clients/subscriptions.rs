@@ -114,8 +114,8 @@ fn expression_fingerprint(data: &Subscription) -> u64 {
 
 /// The subscriptions of one consumer, with its own versions of them.
 #[derive(Clone, Debug)]
-pub struct MemberSubscriptions {
-    pub shared: Arc<Subscriptions>,
+pub(crate) struct MemberSubscriptions {
+    pub(crate) shared: Arc<Subscriptions>,
     /// One version for each of the shared subscriptions.
     pub(super) versions: Arc<[i64]>,
     /// See [`ConsumeSettings::surely_starts_at_end`](super::data::ConsumeSettings::surely_starts_at_end).
@@ -125,7 +125,7 @@ pub struct MemberSubscriptions {
 
 impl MemberSubscriptions {
     /// Returns the version of the subscription to a topic, and that subscription.
-    pub fn get(&self, topic: &str) -> Option<(i64, &CompiledSubscription)> {
+    pub(crate) fn get(&self, topic: &str) -> Option<(i64, &CompiledSubscription)> {
         let position = self.shared.position_of(topic)?;
         Some((self.versions[position], &self.shared.all[position]))
     }

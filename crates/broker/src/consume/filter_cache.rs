@@ -11,7 +11,7 @@ use crate::queue::filter::Filter;
 /// A cache of parsed filters with a young and an old generation. When the young generation is full, the old one is discarded and
 /// the young one takes its place. A filter found in the old generation is copied to the young one, so filters in use stay cached.
 #[derive(Default)]
-pub struct FilterCache {
+pub(crate) struct FilterCache {
     generations: Mutex<[CacheGeneration; 2]>,
 }
 
@@ -31,7 +31,11 @@ impl CacheGeneration {
 
 impl FilterCache {
     /// Returns the result of [`Filter::parse`], from the cache if possible.
-    pub fn parse(&self, expression: &str, expression_type: Option<&str>) -> Result<Filter, FilterError> {
+    pub(crate) fn parse(
+        &self,
+        expression: &str,
+        expression_type: Option<&str>,
+    ) -> Result<Filter, FilterError> {
         let key = expression_type.unwrap_or_default();
         {
             let mut generations = self.generations.lock();

@@ -18,7 +18,7 @@
 pub(crate) mod broadcasters;
 pub mod deploy;
 pub(crate) mod deploy_task;
-pub mod filter_cache;
+pub(crate) mod filter_cache;
 pub(crate) mod filter_history;
 pub mod interventions;
 pub mod lite;

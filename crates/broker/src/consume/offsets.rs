@@ -115,7 +115,7 @@ struct ProposalRound {
 }
 
 impl PendingOffsets {
-    pub fn new(
+    pub(crate) fn new(
         limits: &Limits,
         role: watch::Receiver<RoleState>,
         committed: Arc<Offsets>,

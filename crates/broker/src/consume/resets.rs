@@ -97,7 +97,7 @@ pub struct OffsetResetter {
 }
 
 impl OffsetResetter {
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         queues: Arc<QueueLookup>,
         offsets: Arc<PendingOffsets>,

@@ -365,7 +365,7 @@ impl DynamicConfig {
 }
 
 /// Combines the replicated settings with those that this member was started with.
-pub struct DynamicConfigStore {
+pub(crate) struct DynamicConfigStore {
     overrides: Arc<ConfigOverrides>,
     startup_config: DynamicConfig,
     /// The current values, and the version of `overrides` from which they were computed.
@@ -374,18 +374,18 @@ pub struct DynamicConfigStore {
 
 impl DynamicConfigStore {
     /// `overrides` is the replicated table. `startup_config` has the values of settings that are not in it.
-    pub fn new(overrides: Arc<ConfigOverrides>, startup_config: DynamicConfig) -> Self {
+    pub(crate) fn new(overrides: Arc<ConfigOverrides>, startup_config: DynamicConfig) -> Self {
         let cached = RwLock::new((u64::MAX, Arc::new(startup_config.clone())));
         Self { overrides, startup_config, cached }
     }
 
     /// Returns a number that changes whenever a setting changes.
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.overrides.version()
     }
 
     /// Returns the current values of all settings.
-    pub fn current(&self) -> Arc<DynamicConfig> {
+    pub(crate) fn current(&self) -> Arc<DynamicConfig> {
         // The version is read before the table of settings. If the table changes in between, the next call computes the
         // values again.
         let version = self.version();

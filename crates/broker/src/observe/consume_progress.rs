@@ -51,7 +51,7 @@ pub struct QueueTimestamps {
 }
 
 impl<C: Connection> ConsumeProgress<C> {
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         queues: Arc<QueueLookup>,
         offsets: Arc<PendingOffsets>,

@@ -12,5 +12,5 @@ pub mod delay;
 pub(crate) mod group_clock;
 pub mod send;
 pub mod transactions;
-pub mod waiting_room;
+pub(crate) mod waiting_room;
 pub mod waiting_timers;

@@ -14,7 +14,7 @@ use crate::state::CARRY_FEATURE_LEVEL;
 const DELAYED_DISK_PERCENT: u8 = 50;
 const HALF_DISK_PERCENT: u8 = 20;
 
-pub struct WaitingRoom {
+pub(crate) struct WaitingRoom {
     pub(crate) delayed: DiskShare,
     pub(crate) halves: DiskShare,
     feature_level: Box<dyn Fn() -> FeatureLevel + Send + Sync>,
@@ -57,7 +57,7 @@ impl WaitingRoom {
     }
 
     /// Returns the longest delay. It stays that of earlier releases until an upgrade is finished.
-    pub fn delay_max(&self, setting: Duration) -> Duration {
+    pub(crate) fn delay_max(&self, setting: Duration) -> Duration {
         let is_upgrading = (FIRST_LEVEL + 1..CARRY_FEATURE_LEVEL).contains(&(self.feature_level)());
         if is_upgrading { setting.min(INDEXED_DELAY_MAX) } else { setting }
     }

@@ -28,7 +28,7 @@ const BLOCK_MESSAGES: u64 = PARCEL_MESSAGES_MAX as u64;
 /// The due time of a message in ms since the epoch, and its queue offset. Deliveries have this order.
 pub type TimerKey = (i64, u64);
 
-pub struct WaitingTimers {
+pub(crate) struct WaitingTimers {
     store: Arc<Store>,
     state: State,
     pub(crate) index: Arc<TimerIndex>,
@@ -189,7 +189,7 @@ impl WaitingTimers {
     ///
     /// # Errors
     /// The index, the queue or the log cannot be read now.
-    pub fn read_due(
+    pub(crate) fn read_due(
         &self,
         after: TimerKey,
         until_ms: i64,
@@ -256,7 +256,7 @@ impl WaitingTimers {
     }
 
     /// Returns the number of waiting messages. It includes those that have just stopped waiting.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         let summaries = self.summaries();
         let counted: u64 = summaries.blocks.values().map(|block| u64::from(block.count)).sum();
         counted + self.queue().unexpired().end.saturating_sub(summaries.end)

@@ -101,7 +101,7 @@ impl Eq for SqlFilter {}
 
 /// The result of comparing a filter with the tags code of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TagsCodeMatch {
+pub(crate) enum TagsCodeMatch {
     Yes,
     No,
     /// The tags code is not sufficient, so the filter has to read the record.

@@ -143,7 +143,7 @@ pub(crate) struct ScanHistory {
 
 impl Retention {
     /// Creates the retention service of a member. `store_host` is the address at which clients reach it.
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
         timers: Arc<WaitingTimers>,

@@ -165,11 +165,12 @@ pub use records::{RecordCommand, Records, StoredRecords};
 pub use removals::{Removal, Removals};
 pub use request_modes::{RequestMode, RequestModeCommand, RequestModes};
 pub(crate) use rescues::CLAIMS_FEATURE_LEVEL;
-pub use rescues::Rescues;
-pub use reset_floors::{FloorCommand, ResetFloors};
+pub(crate) use rescues::Rescues;
+pub(crate) use reset_floors::{FloorCommand, ResetFloors};
 pub use retry_cutoffs::{RetryCutoff, RetryCutoffs};
+pub use skips::SkipCause;
+pub(crate) use skips::Skips;
 pub(crate) use skips::{FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCommand, Span};
-pub use skips::{SkipCause, Skips};
 pub use spreads::{NextQueues, OrderKey, SentQueues, Spread, Spreads};
 pub(crate) use topics::DEDUP_WINDOW_MS;
 pub use topics::{
@@ -222,7 +223,7 @@ pub struct State {
     pub spreads: Arc<Spreads>,
     pub events: Arc<Events>,
     pub deferred: Arc<Deferred>,
-    pub reset_floors: Arc<ResetFloors>,
+    pub(crate) reset_floors: Arc<ResetFloors>,
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
     pub broadcasters: Arc<Broadcasters>,

@@ -11,7 +11,7 @@ use raftmq_store::StoreError;
 pub(crate) const CLAIMS_FEATURE_LEVEL: FeatureLevel = 9;
 
 #[derive(Debug)]
-pub struct Rescues(pub(super) Arc<Catalog>);
+pub(crate) struct Rescues(pub(super) Arc<Catalog>);
 
 impl Table for Rescues {
     const ID: u8 = 21;

@@ -11,14 +11,14 @@ use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
 use super::offset_commit::OffsetCommit;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FloorCommand {
+pub(crate) enum FloorCommand {
     Set(Vec<OffsetCommit>),
     /// Removes floors, unless a later reset has replaced them.
     Remove(Vec<OffsetCommit>),
 }
 
 #[derive(Debug, Default)]
-pub struct ResetFloors(RwLock<QueueMap<u64>>);
+pub(crate) struct ResetFloors(RwLock<QueueMap<u64>>);
 
 impl ResetFloors {
     pub(crate) fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {

@@ -30,7 +30,7 @@ pub enum SkipCause {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Jump {
+pub(crate) enum Jump {
     Skip(SkipCause),
     /// Some of these messages may have been skipped.
     Unclear,
@@ -39,17 +39,17 @@ pub enum Jump {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Span {
-    pub queue_id: u32,
-    pub offsets: Range<u64>,
-    pub jump: Jump,
+pub(crate) struct Span {
+    pub(crate) queue_id: u32,
+    pub(crate) offsets: Range<u64>,
+    pub(crate) jump: Jump,
 }
 
 /// The types and expressions of a consumer group's filters. An empty set takes every message.
 pub(crate) type FilterTexts = BTreeSet<(String, String)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReadingStep {
+pub(crate) enum ReadingStep {
     Jumps(Vec<Span>),
     /// The filters change within a range of each queue: that of the messages which are fetched, but not committed.
     Filters {
@@ -111,7 +111,7 @@ impl ReadingHistory {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SkipCommand {
+pub(crate) enum SkipCommand {
     /// Begins the record. It covers the earlier messages too if no consumer group has read anything yet.
     Begin {
         is_unread: bool,
@@ -125,7 +125,7 @@ pub enum SkipCommand {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SkipsImage {
+pub(crate) struct SkipsImage {
     /// The physical offset from which messages are covered; `None` while nothing is recorded.
     begin: Option<u64>,
     by_group: BTreeMap<String, BTreeMap<String, ReadingHistory>>,
@@ -133,7 +133,7 @@ pub struct SkipsImage {
 }
 
 #[derive(Debug, Default)]
-pub struct Skips(RwLock<Arc<SkipsImage>>);
+pub(crate) struct Skips(RwLock<Arc<SkipsImage>>);
 
 impl Skips {
     pub(crate) fn has_begun(&self) -> bool {

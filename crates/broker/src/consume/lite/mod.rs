@@ -9,5 +9,6 @@
 mod service;
 mod subscribing;
 
-pub use service::{ChildPosition, LiteService};
+pub use service::ChildPosition;
+pub(crate) use service::LiteService;
 pub use subscribing::{Eviction, SubscriptionChange};

@@ -62,7 +62,7 @@ impl ChildPosition {
 }
 
 /// The operations on lite topics, other than sends and pops. Only the leader executes them.
-pub struct LiteService {
+pub(crate) struct LiteService {
     pub(crate) replica: Arc<Replica>,
     pub(crate) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) retries: Arc<Retries>,
@@ -97,7 +97,7 @@ impl LiteService {
     /// Moves a group in the lite topics with these names, or in all that it is owed, and ends its leases
     /// there. Unless `is_force` is set, it moves only backwards. Returns the number of those in which it has
     /// moved.
-    pub async fn seek(
+    pub(crate) async fn seek(
         self: &Arc<Self>,
         group: &Arc<SubscriptionGroup>,
         names: Option<Vec<String>>,

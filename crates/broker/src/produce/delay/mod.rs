@@ -70,7 +70,7 @@ pub struct DelayDelivery {
 impl DelayDelivery {
     /// `store_host` is the address at which clients reach this member. Deliveries share a log entry up to
     /// `entry_bytes`.
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         timers: Arc<WaitingTimers>,
         levels: DelayLevels,

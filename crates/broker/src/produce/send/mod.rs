@@ -31,9 +31,8 @@ pub use dedup::{DUPLICATE_CANDIDATES_MAX, SendTimes, StoredDuplicate};
 pub(crate) use failed_delivery::{FailedDelivery, MessageCopy};
 pub use message::{SendRequest, TopicCache};
 pub(crate) use records::SendLimits;
-pub use records::{
-    BufferPosition, EncodedSend, MissingTarget, REGION_NAME, RecordBuffer, SendError, SendSettings,
-};
+pub(crate) use records::SendSettings;
+pub use records::{BufferPosition, EncodedSend, MissingTarget, REGION_NAME, RecordBuffer, SendError};
 pub use resend::resent_from;
 pub use send_back::SendBack;
 pub(crate) use send_back::{origin_message_id, origin_topic};
@@ -59,7 +58,7 @@ pub struct SendEncoder {
 }
 
 impl SendEncoder {
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         locks: Arc<QueueLockManager>,
         settings: SendSettings,

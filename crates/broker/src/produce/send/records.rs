@@ -22,7 +22,7 @@ use crate::replica::Replica;
 /// Region name in responses and records; RocketMQ's default.
 pub const REGION_NAME: &str = "DefaultRegion";
 /// Settings that apply to all sends of a broker.
-pub struct SendSettings {
+pub(crate) struct SendSettings {
     pub(super) store_host: SocketAddr,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     /// The largest size of one request's records, in bytes. They have to fit into one log entry.

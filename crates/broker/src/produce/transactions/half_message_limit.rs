@@ -7,19 +7,19 @@ use crate::error::{Error, LimitReached};
 /// Limits the number of pending half messages, which are those without a commit or rollback. Each producer group that has
 /// any counts as four extra half messages, because it takes that much memory.
 #[derive(Debug)]
-pub struct HalfMessageLimit {
+pub(crate) struct HalfMessageLimit {
     pending: AtomicUsize,
     max: usize,
 }
 
 impl HalfMessageLimit {
     /// Allows at most `max` pending half messages.
-    pub fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self { pending: AtomicUsize::new(0), max }
     }
 
     /// Returns an error if the limit on pending half messages is reached.
-    pub fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         let is_full = self.pending.load(Ordering::Relaxed) >= self.max;
         if is_full { Err(LimitReached::PendingHalfMessages(self.max).into()) } else { Ok(()) }
     }

@@ -62,7 +62,7 @@ pub struct Transactions {
 impl Transactions {
     /// Creates the service. `store_host` is the address at which clients reach this member. Decisions share
     /// a log entry up to `entry_bytes`.
-    pub fn new(
+    pub(crate) fn new(
         replica: Arc<Replica>,
         dynamic_config: Arc<DynamicConfigStore>,
         search: Arc<MessageSearch>,
