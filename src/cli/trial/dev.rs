@@ -27,8 +27,8 @@ use crate::security::world_of_node;
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SEED_HELP: &str = "These variables create topics and consumer groups at the start:
-  RAFTMQ_DEV_TOPICS=Orders,Payments:4:fifo   NAME[:QUEUES][:normal|fifo|delay|transaction|priority|lite]
-  RAFTMQ_DEV_GROUPS=billing,ledger:fifo      NAME[:fifo]";
+  RAFTMQ_DEV_TOPICS=Orders,Pay:4:fifo  NAME[:QUEUES][:normal|fifo|delay|transaction|priority|lite]
+  RAFTMQ_DEV_GROUPS=billing,bank:fifo  NAME[:fifo]";
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = SEED_HELP)]

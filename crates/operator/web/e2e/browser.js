@@ -94,8 +94,10 @@ export class Tab {
 
   /** @param {string | RegExp} effect @param {string | RegExp} outcome */
   async confirm(effect, outcome) {
+    const button = this.page.locator("button[name=confirmed]");
+    await button.waitFor();
     await this.expect(effect);
-    await this.page.locator("button[name=confirmed]").click();
+    await Promise.all([this.page.waitForEvent("load"), button.click()]);
     await this.expect(outcome);
   }
 }
