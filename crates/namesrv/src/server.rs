@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::address_shares::{AddressShares, Claim};
 use super::handler::RequestHandler;
-use super::numeric_routes::NumericRoutes;
+use super::numeric_routes::resolve_names;
 use super::permissions::{self, ClusterUsers, NamesrvAccess, Verdict};
 use super::translation::{AddressTranslation, translate};
 use super::user_copy::UserCopy;
@@ -152,7 +152,6 @@ impl Server {
         let mut input = BytesMut::new();
         let mut output = BytesMut::new();
         let (mut memory, mut should_close, mut is_new) = (None, false, true);
-        let mut routes = NumericRoutes::default();
         let mut is_stranger = self.access.is_some();
         let mut deadline = Instant::now() + IDLE_TIMEOUT;
         loop {
@@ -171,7 +170,7 @@ impl Server {
             {
                 (is_new, deadline) = (false, Instant::now() + IDLE_TIMEOUT);
                 let request = Command::decode(frame).map_err(|error| error.to_string())?;
-                match self.answer(connection, peer, &request, &mut routes, &mut output).await? {
+                match self.answer(connection, peer, &request, &mut output).await? {
                     Then::Continue => is_stranger &= request.is_response(),
                     Then::Close => should_close = true,
                     Then::Pause => {
@@ -202,7 +201,6 @@ impl Server {
         connection: u64,
         peer: SocketAddr,
         request: &Command,
-        routes: &mut NumericRoutes,
         output: &mut BytesMut,
     ) -> Result<Then, String> {
         if request.is_response() {
@@ -223,7 +221,7 @@ impl Server {
                 if let Some(translation) = &self.translation {
                     translate(&**translation, peer.ip(), request.code, &mut answer);
                 }
-                routes.apply(&*self.network, peer.ip(), request, &mut answer).await;
+                resolve_names(&*self.network, peer.ip(), request, &mut answer).await;
                 if request.code == GET_BROKER_CLUSTER_INFO
                     && request.ext.get(CLUSTER_WITH_USERS_FIELD).is_some()
                     && let Some((cluster, _)) = self.users().filter(|(_, users)| users.version() > 0)

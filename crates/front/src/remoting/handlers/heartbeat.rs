@@ -56,7 +56,12 @@ pub(crate) fn unregister_client(
 /// Handles request 38: returns the client ids of the members among which a consumer group's queues are divided.
 pub(crate) fn consumer_ids(context: &GroupContext, command: &Command) -> HandlerResult {
     let group = ConsumerGroupHeader::decode(command)?.consumer_group;
-    let consumer_id_list = context.broker.assignable_consumers(&group);
+    let mut consumer_id_list = context.broker.assignable_consumers(&group);
+    // The id of such a client names its process, so a second entry is a second connection, whose queues nobody would read.
+    if command.is_from_old_cpp() {
+        consumer_id_list.sort_unstable();
+        consumer_id_list.dedup();
+    }
     if consumer_id_list.is_empty() {
         return Err(Refusal::error(format!("no consumer for this group, {group}")));
     }

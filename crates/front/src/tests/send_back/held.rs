@@ -442,3 +442,19 @@ async fn old_cpp_consumer_goes_back_when_a_second_connection_for_its_send_backs_
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_with_two_connections_gets_the_queues_of_both() {
+    let fixture = Fixture::start().await;
+    let mut connections = [fixture.client().await, fixture.client().await];
+    for client in &mut connections {
+        client.call_ok(from_cpp(63, heartbeat("7@host", consumer(CONSUMER_GROUP, &[("T", "*", 1)])))).await;
+    }
+    let query = Command::request(
+        request::GET_CONSUMER_LIST_BY_GROUP,
+        [("consumerGroup", CONSUMER_GROUP)].into_iter().collect(),
+    );
+    let answer = connections[0].call_ok(from_cpp(63, query)).await;
+    assert_eq!(String::from_utf8_lossy(&answer.body).matches("7@host").count(), 1);
+    fixture.stop().await;
+}
