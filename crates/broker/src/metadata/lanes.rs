@@ -96,7 +96,7 @@ impl LaneChecks {
             Some(_) => {}
             None => self.check_base(name, lane)?,
         }
-        check_rule(name, lane.rule)?;
+        check_lane_rule(name, lane.rule)?;
         [lane.base, name].into_iter().try_for_each(|group| self.check_consumers(group, lane.has_ended))
     }
 
@@ -161,7 +161,9 @@ impl LaneChecks {
     }
 }
 
-fn check_rule(name: &str, rule: &str) -> Result<(), Error> {
+/// # Errors
+/// The rule is neither a percentage nor an SQL92 expression.
+pub fn check_lane_rule(name: &str, rule: &str) -> Result<(), Error> {
     if rule.trim().is_empty() {
         return refusal(format!("the lane {name} needs a rule: a percentage, or an SQL92 expression"));
     }

@@ -35,6 +35,7 @@ pub use consumer_groups::ConsumerGroupRegistry;
 pub use group_change::GroupChange;
 pub use inheritance::{Definition, OWN_SETTINGS};
 pub(crate) use lanes::LaneChecks;
+pub use lanes::check_lane_rule;
 pub use request_modes::RequestModeChange;
 pub(crate) use system_topics::SystemTopics;
 pub use topic_change::{PermissionChange, TopicChange};

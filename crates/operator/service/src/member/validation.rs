@@ -1,6 +1,7 @@
 //! Checks the values of an action before a person is asked to confirm it. The action itself checks them again.
 
-use raftmq_api::{ChangeTopic, Problem, ProblemKind, Request};
+use raftmq_api::{ChangeGroup, ChangeTopic, CreateGroup, Problem, ProblemKind, Request};
+use raftmq_broker::metadata::check_lane_rule;
 use raftmq_broker::state::Topic;
 
 use super::local::{Members, problem_by_reason, problem_of};
@@ -15,6 +16,11 @@ impl Members {
         let check_topic = |change: ChangeTopic, before: Option<&Topic>| {
             topic_change(change)?.apply(before).map(drop).map_err(problem_by_reason)
         };
+        if let Request::CreateGroup(CreateGroup { group, lane_rule: Some(rule), .. })
+        | Request::ChangeGroup(ChangeGroup { group, lane_rule: Some(rule), .. }) = request
+        {
+            check_lane_rule(group, rule.trim()).map_err(problem_of)?;
+        }
         match request {
             Request::CreateTopic(new) => check_topic(first_settings(new.clone()), None),
             Request::ChangeTopic(change) => {
