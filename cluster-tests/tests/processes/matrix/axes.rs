@@ -15,12 +15,12 @@ pub(super) enum Kind {
 }
 
 /// This ties the axis to the broker's own list of kinds.
-impl From<QueueKind<'_>> for Kind {
-    fn from(kind: QueueKind<'_>) -> Self {
+impl From<QueueKind> for Kind {
+    fn from(kind: QueueKind) -> Self {
         match kind {
             QueueKind::Ordinary => Self::Ordinary,
-            QueueKind::Retries { .. } => Self::Retries,
-            QueueKind::DeadLetters { .. } => Self::DeadLetters,
+            QueueKind::Retries => Self::Retries,
+            QueueKind::DeadLetters => Self::DeadLetters,
             QueueKind::LiteTopic => Self::LiteTopic,
             QueueKind::LightQueue => Self::LightQueue,
         }
