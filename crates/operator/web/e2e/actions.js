@@ -104,7 +104,7 @@ export async function checkMembers(tab, cluster, first) {
   await tab.confirm("a voter of broker-a", "has accepted");
   await waitFor(`${first}:true`);
   await tab.submit("Replace a member", { replaces: String(first), node: String(second) });
-  await tab.confirm(`Replace node ${first}`, `Node ${first} leaves once`);
+  await tab.confirm(`Replace node ${first}`, `Node ${first} will leave the broker group after`);
   stops.push(cluster.join(second));
   await waitFor(`${second}:true`);
   await tab.press(`Remove node ${second}`);
