@@ -77,6 +77,11 @@ pub(crate) fn check_filter(filter: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Filters that were written for 0.4.0 call the operators' service `raftmq_admin`.
+fn env_filter(filter: &str) -> EnvFilter {
+    EnvFilter::new(format!("{STOPPED_CORE_DIRECTIVE},{}", filter.replace("raftmq_admin", "raftmq_service")))
+}
+
 struct Log {
     format: LogFormat,
     /// The node that this process runs or supervises.
@@ -105,7 +110,7 @@ pub(crate) fn start(filter: &str, format: LogFormat, node_id: Option<u64>) -> an
         state: Mutex::default(),
     });
     tracing_subscriber::registry()
-        .with(EnvFilter::new(format!("{STOPPED_CORE_DIRECTIVE},{filter}")))
+        .with(env_filter(filter))
         .with(log)
         .try_init()
         .context("start the log")?;
@@ -183,5 +188,13 @@ impl<S: Subscriber> Layer<S> for &'static Log {
             }
         }
         self.write(&line);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn filter_may_use_the_former_name_of_a_crate() {
+        assert!(super::env_filter("warn,raftmq_admin=info").to_string().contains("raftmq_service=info"));
     }
 }
