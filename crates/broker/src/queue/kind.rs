@@ -1,4 +1,4 @@
-//! [`QueueKind`]: what a queue is for. The rest of the broker matches on it, and takes no name apart.
+//! [`QueueKind`]: what a queue is for.
 
 use raftmq_message::child::is_light_queue;
 use raftmq_message::topic::{is_dead_letter_queue, is_retry_queue};

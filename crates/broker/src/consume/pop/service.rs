@@ -138,6 +138,8 @@ impl PopService {
         // A round that takes this long may still lease messages, so the caller must not conclude that there are none.
         let answer = timeout(wait + CLIENT_PATIENCE, answer).await.map_err(|_| NotServing::NotReady)?;
         let popped = answer.unwrap_or(Err(NotServing::NoLeader.into()))?;
+        // During the wait, a new topic may have hidden a light queue.
+        let kind = QueueKind::of(self.parts.sources.replica.state(), &topic, 0);
         for batch in popped.iter().flat_map(|popped| &popped.batches) {
             let got = TrafficCounts {
                 messages: batch.messages.len() as u64,
