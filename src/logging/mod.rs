@@ -109,11 +109,7 @@ pub(crate) fn start(filter: &str, format: LogFormat, node_id: Option<u64>) -> an
         began: Instant::now(),
         state: Mutex::default(),
     });
-    tracing_subscriber::registry()
-        .with(env_filter(filter))
-        .with(log)
-        .try_init()
-        .context("start the log")?;
+    tracing_subscriber::registry().with(env_filter(filter)).with(log).try_init().context("start the log")?;
     let flush_periodically = || {
         loop {
             std::thread::sleep(FLUSH_INTERVAL);
