@@ -323,3 +323,20 @@ async fn message_groups_stay_although_a_broker_group_is_down_at_the_first_send_o
         cluster.succeed(5, "cluster events").contains("Finished: Add the broker group broker-b")
     });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_consumer_at_two_endpoints_is_shown_as_popping_and_shares_no_id() {
+    let cluster = with_two_groups(Cluster::new());
+    cluster.succeed(1, "topic create Orders --queues 1 --broker broker-a");
+    let mut clients = Vec::new();
+    for node in [1, 4] {
+        let client = connect(cluster.client_address(node, 10_911)).await;
+        let mut request = receive("billing", route(&client, "Orders", 1).await.remove(0));
+        request.long_polling_timeout = Some(raftmq_grpc::duration_of(std::time::Duration::from_secs(1)));
+        assert!(handles(&client, &request).await.unwrap_or_default().is_empty());
+        clients.push(client);
+    }
+    let shown = cluster.json(1, "group show billing");
+    assert_eq!(shown["popped_topics"][0], "Orders", "{shown}");
+    assert!(shown["shared_client_id"].is_null(), "{shown}");
+}

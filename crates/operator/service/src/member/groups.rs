@@ -249,8 +249,10 @@ impl LocalMember {
         let is_readable = |bits: u32| bits & self.server.settings().permission & perm::READ != 0;
         let history = self.history.lock().lag_of(name);
         let leases = self.state().pops.of_group(name);
+        let uses_grpc = self.has_grpc_consumer(name);
         let is_popped = |topic: &&String| {
             broker.consumer_groups().request_mode(name, topic).is_pop
+                || uses_grpc && broker.clients().subscription(name, topic).is_some()
                 || is_bound(broker.replica(), name, topic)
                 || leases.binary_search_by_key(topic, |(topic, ..)| topic).is_ok()
         };
