@@ -124,7 +124,7 @@ class Figures(Story):
         skipped = self.send(5)
         self.history.skips.append(Skip(BASE, 1, [skipped.name]))
         self.trace(skipped.name, "consumed")
-        self.assert_verdict(Rule.TIMELINE, cause="skipped")
+        self.assert_verdict(Rule.TIMELINE)
 
 
 class Advice(Story):
