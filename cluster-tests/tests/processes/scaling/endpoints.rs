@@ -307,6 +307,9 @@ async fn message_groups_stay_although_a_broker_group_is_down_at_the_first_send_o
     assert!((1..10).contains(&of_a));
     cluster.start(&[4]);
     route(client, "Parcels", 2).await;
+    wait_until("node 1 reaching broker-b again", || {
+        cluster.run(1, "topic change Parcels --permission both --yes").0 == 0
+    });
     for (round, permission) in [(1, "both"), (2, "read"), (3, "both")] {
         cluster.succeed(1, &format!("topic change Parcels --permission {permission} --yes"));
         for key in 0..10 {
