@@ -109,10 +109,9 @@ fn rollback_works_until_the_upgrade_is_finished() {
     group.set_binary(3, &released).unwrap();
     if has_new_level {
         let exit = group.run_until_exit(3, &[], TIMEOUT).unwrap();
-        assert!(
-            exit.code != Some(0) && exit.output.contains("reads changes up to feature level"),
-            "{exit:?}"
-        );
+        // The release checks the tables of a checkpoint before its level, and the leader fills new ones at once.
+        let refusals = ["does not know: start the newer release again", "reads changes up to feature level"];
+        assert!(exit.code != Some(0) && refusals.iter().any(|text| exit.output.contains(text)), "{exit:?}");
         group.set_binary(3, &upgraded).unwrap();
     }
     // Without a new level, the release has to read everything even after the upgrade is finished.
