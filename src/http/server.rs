@@ -193,7 +193,7 @@ fn node_state(members: &Arc<MemberSet>, resources: &NodeResources, admin: Arc<Ad
         let elsewhere = layout.live_groups().filter(|(name, _)| members.get(name).is_none());
         let elsewhere =
             elsewhere.map(|(name, group)| (name.clone(), group.nodes.iter().filter_map(http).collect()));
-        BrokerList { home: Some(layout.home.clone()), elsewhere: elsewhere.collect() }
+        BrokerList { home: Some(layout.first_group.clone()), elsewhere: elsewhere.collect() }
     };
     NodeState {
         exposure: resources.args.exposure(),

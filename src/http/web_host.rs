@@ -43,8 +43,8 @@ impl NodeMember for Member {
         Member::obstacle(self)
     }
 
-    fn witnessed_changes(&self) -> Option<MissedUsers> {
-        self.witness().changes()
+    fn known_missed_changes(&self) -> Option<MissedUsers> {
+        self.user_confirmation().changes()
     }
 }
 

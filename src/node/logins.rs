@@ -11,10 +11,12 @@ use std::time::Duration;
 use raftmq_access::{AccessControl, Directory};
 use raftmq_broker::state::Record;
 use raftmq_cluster::brokers::Brokers;
-use raftmq_cluster::logins::{Knowledge, Logins, PeerUserRecords, Standing, is_home, needs_witness};
+use raftmq_cluster::logins::{
+    Knowledge, Logins, PeerUserRecords, Standing, is_first_group, needs_confirmation,
+};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::node::member::{Member, NO_WITNESS_REASON, RunningMember, has_left};
+use crate::node::member::{Member, RunningMember, UNCONFIRMED_REASON, has_left};
 use crate::node::{checked_file, level9};
 
 /// Outdated users are noticed, and other nodes are asked, at this interval.
@@ -48,7 +50,7 @@ pub(crate) async fn keep_current(member: Arc<Member>) {
         brokers,
         started,
         peer_records,
-        has_witness: false,
+        is_confirmed: false,
         path,
         stored,
     };
@@ -62,8 +64,8 @@ struct MemberLogins<'a> {
     brokers: &'a Brokers,
     started: Instant,
     peer_records: PeerUserRecords,
-    /// True if the member has heard a witness since it was last away.
-    has_witness: bool,
+    /// True if the member has heard an up-to-date member since it was last away.
+    is_confirmed: bool,
     /// The file with the records for which the node refuses users. After a restart, those who know them may be down.
     path: PathBuf,
     stored: Vec<Record>,
@@ -95,7 +97,7 @@ impl MemberLogins<'_> {
             () = heard => {}
             () = Box::pin(level9::keep_current(member, access, brokers)) => {}
         }
-        self.has_witness = member.witness().changes().is_some();
+        self.is_confirmed = member.user_confirmation().changes().is_some();
     }
 
     async fn keep_current(&mut self) {
@@ -131,20 +133,20 @@ impl MemberLogins<'_> {
         let began = Instant::now();
         sleep(time).await;
         if began.elapsed() >= SUSPENSION_MIN {
-            self.lose_witness();
+            self.lose_confirmation();
             self.member.keep_logins();
         }
     }
 
-    fn lose_witness(&mut self) {
-        self.has_witness = false;
-        self.member.witness().end();
+    fn lose_confirmation(&mut self) {
+        self.is_confirmed = false;
+        self.member.user_confirmation().end();
     }
 
-    /// Returns true if no change can reach this member. The home's own members are away only while they are stopped.
+    /// Returns true if no change can reach this member. The first broker group's own members are away only while they are stopped.
     fn is_away(&self) -> bool {
         match self.member.running() {
-            Ok(running) => !running.server.is_serving() && !is_home(self.brokers, self.member.name()),
+            Ok(running) => !running.server.is_serving() && !is_first_group(self.brokers, self.member.name()),
             Err(_) => !self.member.is_idle(),
         }
     }
@@ -153,7 +155,7 @@ impl MemberLogins<'_> {
         let Self { member, access, brokers, .. } = *self;
         let stand_in = &member.config().stand_in_users;
         if self.is_away() {
-            self.lose_witness();
+            self.lose_confirmation();
         }
         let has_applied = match member.running().ok().filter(|running| running.server.follows_users()) {
             Some(RunningMember { group, .. }) => {
@@ -165,31 +167,31 @@ impl MemberLogins<'_> {
         let leaders = async { if needs_leaders { users_of_leaders(member).await } else { BTreeMap::new() } };
         let (hearing, leaders) =
             tokio::join!(biased; Box::pin(self.peer_records.hear(brokers, member.name())), leaders);
-        self.has_witness |= hearing.has_witness || !needs_witness(brokers);
+        self.is_confirmed |= hearing.is_confirmed || !needs_confirmation(brokers);
         let knowledge = Knowledge {
             broker: member.name(),
             standing: self.standing(has_applied),
             leaders,
             last_known: stand_in.get().unwrap_or_default(),
             records: self.peer_records.records(),
-            lacks_witness: !self.has_witness && !member.trusts_stored_users(),
+            lacks_confirmation: !self.is_confirmed && !member.trusts_stored_users(),
             has_heard_all_leaders: hearing.has_all_leaders,
             has_searched: self.started.elapsed() >= LEADER_SEARCH_TIME,
         };
-        if !knowledge.lacks_witness {
-            member.witness().end_waiting();
-        } else if knowledge.has_searched && member.witness().begin_waiting() {
+        if !knowledge.lacks_confirmation {
+            member.user_confirmation().end_waiting();
+        } else if knowledge.has_searched && member.user_confirmation().begin_waiting() {
             tracing::warn!(
                 event = "no-users",
                 broker = member.name(),
-                "this node was offline, and {NO_WITNESS_REASON}"
+                "this node was offline, and {UNCONFIRMED_REASON}"
             );
         }
         match knowledge.decide(&access.key) {
             Logins::Table => {
                 // A member that only trusts its own files must not vouch for others.
-                if self.has_witness {
-                    member.witness().set(Default::default());
+                if self.is_confirmed {
+                    member.user_confirmation().set(Default::default());
                 }
                 stand_in.end();
                 self.peer_records = PeerUserRecords::default();

@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep};
 use crate::causes::with_causes;
 use crate::config::BrokerArgs;
 use crate::node::member_config::MemberConfig;
-use crate::node::witness::Witness;
+use crate::node::user_confirmation::UserConfirmation;
 use crate::supervisor::watchdog::PARENT_VARIABLE;
 
 /// The pause before restarting a member starts at the minimum and doubles with each consecutive failure, up to the maximum.
@@ -57,7 +57,7 @@ const VOTERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
 
 /// The reason why a member accepts no login after its start.
-pub(super) const NO_WITNESS_REASON: &str = "it refuses all logins, because only the first broker group's \
+pub(super) const UNCONFIRMED_REASON: &str = "it refuses all logins, because only the first broker group's \
     leader knows which users were revoked meanwhile. Start a majority of that group, or restart each \
     affected node with trust_stored_users";
 
@@ -178,7 +178,7 @@ pub(crate) struct Member {
     config: MemberConfig,
     resources: Arc<NodeResources>,
     is_idle: bool,
-    witness: Witness,
+    user_confirmation: UserConfirmation,
     state: Mutex<MemberState>,
     /// The tables from the member's most recent start. The node's name server and admin API use them while the member restarts.
     tables: Mutex<Option<State>>,
@@ -201,7 +201,7 @@ impl Member {
             config,
             resources,
             is_idle: false,
-            witness: Witness::default(),
+            user_confirmation: UserConfirmation::default(),
             state: Mutex::default(),
             tables: Mutex::default(),
             role: watch::Sender::new(role),
@@ -229,8 +229,8 @@ impl Member {
         self.resources.args.security.trust_stored_users
     }
 
-    pub(crate) fn witness(&self) -> &Witness {
-        &self.witness
+    pub(crate) fn user_confirmation(&self) -> &UserConfirmation {
+        &self.user_confirmation
     }
 
     pub(crate) fn node_dir(&self) -> &Path {
@@ -345,8 +345,8 @@ impl Member {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some(STOPPING_REASON);
         }
-        if self.witness.is_awaited() {
-            return Some(NO_WITNESS_REASON);
+        if self.user_confirmation.is_awaited() {
+            return Some(UNCONFIRMED_REASON);
         }
         // Otherwise Raft's own reason comes first.
         let running = self.running().ok().filter(|running| running.group.status().ready)?;

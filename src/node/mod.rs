@@ -8,7 +8,7 @@
 //! | `neighbours` | compares the logs that share a disk |
 //! | `archive_check` | tries the archive after the start |
 //! | `kv` | the KV configuration of the node's name server |
-//! | `logins`, `witness`, `level9` | the users that may log in while a member's own table may be outdated |
+//! | `logins`, `user_confirmation`, `level9` | the users that may log in while a member's own table may be outdated |
 //! | `checked_file` | the format of the node's small files |
 //! | `join` | fetches the settings of a group or a cluster that this node joins |
 
@@ -24,4 +24,4 @@ pub(crate) mod member_set;
 pub(crate) mod neighbours;
 pub(crate) mod placement;
 pub(crate) mod placement_file;
-mod witness;
+mod user_confirmation;

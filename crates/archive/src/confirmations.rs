@@ -79,14 +79,14 @@ impl Confirmations {
         }
     }
 
-    /// Returns the physical offset below which both this member and one of the nodes in `witnesses` have
-    /// found each object. Without witnesses, this member's own search is enough.
-    pub fn confirmed_end(&self, start: u64, witnesses: &[u64]) -> u64 {
+    /// Returns the physical offset below which both this member and one of the nodes in `verifiers` have
+    /// found each object. Without verifiers, this member's own search is enough.
+    pub fn confirmed_end(&self, start: u64, verifiers: &[u64]) -> u64 {
         let here = self.found_objects(start);
-        let reports: Vec<_> = witnesses.iter().filter_map(|node| self.report_of(*node)).collect();
+        let reports: Vec<_> = verifiers.iter().filter_map(|node| self.report_of(*node)).collect();
         let is_confirmed = |id: ObjectId| {
             here.contains(id)
-                && (witnesses.is_empty() || reports.iter().any(|report| report.found.contains(id)))
+                && (verifiers.is_empty() || reports.iter().any(|report| report.found.contains(id)))
         };
         let unconfirmed = self.listed(start).into_iter().find(|object| !is_confirmed(object.id));
         unconfirmed.map_or(here.end, |object| object.id.start.min(here.end))

@@ -5,14 +5,14 @@
 //! | `services` | the parts that fronts use directly |
 //! | `metadata`, `consuming`, `deploying`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
 //! | `spreading` | the stored queues that topics have on all broker groups |
-//! | `families` | reports on a base group together with its lanes |
+//! | `lane_sets` | reports on a base group together with its lanes |
 //! | `tasks` | the background tasks |
 //! | [`report`] | a report on a consumer group |
 
 mod adoption;
 mod consuming;
 mod deploying;
-mod families;
+mod lane_sets;
 mod messages;
 mod metadata;
 pub mod report;
@@ -22,7 +22,7 @@ mod spreading;
 mod tasks;
 
 pub use consuming::OffsetCopy;
-pub use families::LaneLag;
+pub use lane_sets::LaneLag;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ use crate::retain::group_cleaner::GroupCleaner;
 use crate::retain::retention::Retention;
 use crate::state::{State, Views};
 
-pub use adoption::Adoptee;
+pub use adoption::HandedOverMessage;
 pub use reshaping::{BroadcastReader, SENDS_IN_PROGRESS_TIME};
 pub use tasks::BrokerTask;
 
@@ -118,7 +118,7 @@ pub struct Broker<C: Connection> {
     table_usage: TableUsageMonitor<C>,
     threads: Arc<dyn Threads>,
     role: watch::Receiver<RoleState>,
-    /// Keeps the result of a survey from overwriting the spreads of a change that has just begun.
+    /// Keeps the result of an inventory from overwriting the spreads of a change that has just begun.
     spread_turn: tokio::sync::RwLock<()>,
 }
 

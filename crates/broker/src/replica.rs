@@ -103,11 +103,11 @@ impl Replica {
     /// and a second voter have found their objects. It is never above the end of the catalog, and it falls if
     /// an object is lost. The call visits every object whose segment is in the log.
     pub fn confirmed_archive_end(&self) -> u64 {
-        self.archive.confirmations().confirmed_end(self.store().expired_end(), &self.archive_witnesses())
+        self.archive.confirmations().confirmed_end(self.store().expired_end(), &self.archive_verifiers())
     }
 
     /// Returns the other voters, except those whose release is known to send no reports about the archive.
-    pub(crate) fn archive_witnesses(&self) -> Vec<u64> {
+    pub(crate) fn archive_verifiers(&self) -> Vec<u64> {
         let is_too_old = |node: u64| {
             self.group
                 .member_info(node)

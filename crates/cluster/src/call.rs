@@ -73,9 +73,9 @@ pub enum Call {
     Records(RecordQuery),
     /// Asks the leader for the lanes that have not ended, and may have consumers.
     UsedLanes,
-    /// Has the home make a change for these broker groups and enter it in its journal. The answer is [`HomeOutcome`].
+    /// Has the first broker group make a change for these broker groups and enter it in its journal. The answer is [`FirstGroupOutcome`].
     #[serde(rename = "Decree")]
-    ChangeAtHome {
+    ChangeAtFirstGroup {
         request: Box<Request>,
         brokers: Vec<String>,
     },
@@ -86,18 +86,18 @@ pub enum Call {
     },
     /// Asks the leader for the revision of the journal that its broker group has reached.
     Followed,
-    /// Asks a member of the home for the [`MissedUsers`](crate::level9::MissedUsers) of a broker group at this revision of the journal.
+    /// Asks a member of the first broker group for the [`MissedUsers`](crate::level9::MissedUsers) of a broker group at this revision of the journal.
     UserChanges {
         after: u64,
         needs_leader: bool,
     },
-    /// Like [`Self::UserChanges`], for a member of any broker group. A member that is no witness refuses.
+    /// Like [`Self::UserChanges`], for a member of any broker group. A member that is not up to date refuses.
     #[serde(rename = "Testimony")]
     MissedUsers {
         after: u64,
         needs_leader: bool,
     },
-    /// Asks the leader of the home for the broker groups that have missed changes.
+    /// Asks the leader of the first broker group for the broker groups that have missed changes.
     Behind,
     /// Asks a leader what the consumer groups with a rate limit ask of it.
     Demands,
@@ -118,8 +118,9 @@ pub enum Call {
         id: u64,
         stage: Stage,
     },
-    /// Asks the leader for the first unconsumed [`Era`](raftmq_broker::state::Era) of each query.
-    Eras(Vec<EraQuery>),
+    /// Asks the leader for the first unconsumed [`RoutePhase`](raftmq_broker::state::RoutePhase) of each query.
+    #[serde(rename = "Eras")]
+    Phases(Vec<PhaseQuery>),
     /// Removes the queues of a topic that take no sends. The answer is a [`Laggard`] that still needs them.
     TrimTopic(String),
     BeginHandover(u64),
@@ -154,7 +155,7 @@ impl Call {
             Self::Operation(request) => request.effect().map(|_| request.spec().name),
             Self::StoreLayout { .. } => Some("StoreLayout"),
             Self::Record { request, .. }
-            | Self::ChangeAtHome { request, .. }
+            | Self::ChangeAtFirstGroup { request, .. }
             | Self::Follow { order: Order::Now(request), .. } => Some(request.spec().name),
             Self::Follow { .. } => Some("Follow"),
             Self::Reconcile { .. } => Some("Reconcile"),
@@ -206,7 +207,7 @@ impl Call {
             | Self::TopicNames { .. }
             | Self::Shapes(_)
             | Self::SentQueues(_)
-            | Self::Eras(_)
+            | Self::Phases(_)
             | Self::NextHandoverBatch => true,
             _ => false,
         }
@@ -322,13 +323,13 @@ pub struct JournalStep {
     pub revision: u64,
 }
 
-/// The home's own part of a change.
+/// The first broker group's own part of a change.
 #[derive(Debug, Deserialize, Serialize)]
-pub struct HomeOutcome {
+pub struct FirstGroupOutcome {
     pub result: Result<Value, Problem>,
     /// `None` if the journal does not have the change.
     pub step: Option<JournalStep>,
-    /// The broker groups on which the home will repeat the change, if the cluster has a layout. The caller's copy of the
+    /// The broker groups on which the first broker group will repeat the change, if the cluster has a layout. The caller's copy of the
     /// layout may lack one of them, and a change outside the journal would then be made there twice.
     #[serde(default)]
     pub followers: Option<BTreeSet<String>>,
@@ -340,8 +341,8 @@ pub enum Order {
     /// An operator is waiting for the result of this request.
     Now(Box<Request>),
     /// The broker group has missed this entry.
-    Late { home: String, entry: Box<JournalEntry> },
-    /// The broker group has copied the definitions of the home instead. It now copies the users too, if the home has any,
+    Late { first_group: String, entry: Box<JournalEntry> },
+    /// The broker group has copied the definitions of the first broker group instead. It now copies the users too, if the first broker group has any,
     /// because the users that it got at its start may have changed since.
     Inherited { users_of: Option<String> },
 }
@@ -370,7 +371,7 @@ pub struct AddedQueues {
 
 /// Names a barrier and one of its readers.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct EraQuery {
+pub struct PhaseQuery {
     pub topic: String,
     pub id: u64,
     pub group: String,

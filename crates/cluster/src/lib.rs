@@ -5,7 +5,7 @@
 //! | `node`, `member` | what this crate needs from its process, and from a running member |
 //! | [`call`], [`brokers`], [`polling`], [`fan_out`] | requests between nodes, and the ways to their members |
 //! | [`layout`], `scaling` | the nodes and the places of the broker groups; the changes of these |
-//! | `cluster_groups` | the broker groups that share a home |
+//! | `cluster_groups` | the broker groups that share a first broker group |
 //! | [`records`] | users, settings, topics and consumer groups as versioned records |
 //! | `reconciler` | exchanges these records, and applies them |
 //! | [`logins`] | decides who may log in while a member's users may be outdated |
@@ -33,4 +33,4 @@ pub use cluster::Cluster;
 pub use member::{Member, MemberPort, Members, Outcome};
 pub use node::{IgnoredSetting, Node, SettingCatalog, reachable_address};
 pub use reconciler::{act_everywhere, behind_findings, forget_separate_group, page_of};
-pub use scaling::{Home, layout_findings};
+pub use scaling::{FirstGroup, layout_findings};

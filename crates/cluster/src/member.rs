@@ -10,7 +10,7 @@ use raftmq_api::{Problem, Request};
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::metadata::UnusedLanes;
 use raftmq_broker::replica::Replica;
-use raftmq_broker::state::{Barrier, Era, Journal, RecordSet, Stage, State, Subject};
+use raftmq_broker::state::{Barrier, Journal, RecordSet, RoutePhase, Stage, State, Subject};
 use raftmq_raft::{DesiredRole, GroupId, GroupStatus};
 use raftmq_remoting::Command;
 use serde_json::Value;
@@ -45,8 +45,8 @@ pub trait MemberPort: Send + Sync {
     /// Returns true if this member has reached a leader within the last seconds, and has its first users.
     fn is_serving(&self) -> bool;
     fn follows_users(&self) -> bool;
-    /// Returns true if this member has been in touch with the home since it was last away.
-    fn is_witness(&self) -> bool;
+    /// Returns true if this member has been in touch with the first broker group since it was last away.
+    fn has_confirmed_users(&self) -> bool;
     /// Returns true if the broker group and all its topics are read-only, as a finished `cluster drain` leaves them.
     fn is_drained(&self) -> bool;
     /// Notes the broker groups that have missed changes, for [`Call::Behind`].
@@ -67,7 +67,11 @@ pub trait MemberPort: Send + Sync {
     fn is_in_use(&self, subject: Subject, since_ms: i64) -> Outcome<'_, bool>;
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()>;
-    fn release_readers<'a>(&'a self, barrier: &'a Barrier, readers: Vec<(String, Era)>) -> Outcome<'a, ()>;
+    fn release_readers<'a>(
+        &'a self,
+        barrier: &'a Barrier,
+        readers: Vec<(String, RoutePhase)>,
+    ) -> Outcome<'a, ()>;
     fn end_handover(&self) -> Outcome<'_, ()>;
     /// Completes the change that an earlier leader has announced in the journal.
     fn settle_journal(&self) -> Outcome<'_, ()>;

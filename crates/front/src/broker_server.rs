@@ -40,7 +40,7 @@ use crate::group::stats::BrokerStats;
 use crate::group::transaction_checks::{self, TransactionReport};
 use crate::group::user_lookup::UsersByGroup;
 use crate::group::users::{self, Lockout, UserChangeError};
-use crate::group::{kv_changes, logins, operator_calls, spread_surveys};
+use crate::group::{kv_changes, logins, operator_calls, spread_comparisons};
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
 use crate::network::client_connection::ClientConnection;
@@ -125,7 +125,7 @@ pub fn start(
     };
     tasks.registrations = Some(spawn(&context, roster::maintain_registrations));
     tasks.background.push(spawn(&context, track_contact));
-    tasks.background.push(spawn(&context, spread_surveys::survey_new_topics));
+    tasks.background.push(spawn(&context, spread_comparisons::compare_new_topics));
     tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
     tasks.background.push(spawn(&context, |context| async move {
@@ -374,12 +374,12 @@ impl BrokerServer {
         self.context.copy_users(source, reach).await
     }
 
-    /// Gives this new broker group the users of the broker group `home`.
+    /// Gives this new broker group the users of the broker group `first_group`.
     ///
     /// # Errors
-    /// The home does not answer, or this member is not the leader.
-    pub async fn inherit_users(&self, home: &str) -> Result<(), UserChangeError> {
-        self.context.inherit_users(home).await
+    /// The first broker group does not answer, or this member is not the leader.
+    pub async fn inherit_users(&self, first_group: &str) -> Result<(), UserChangeError> {
+        self.context.inherit_users(first_group).await
     }
 
     /// Makes these users equal to their records.

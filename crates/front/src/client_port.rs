@@ -154,9 +154,9 @@ impl NodePort {
             if let Err(error) = tunnel.pass(stream).await {
                 tracing::debug!(%peer, %error, "a gRPC connection to another node has ended");
             }
-        } else if let Some(home) = best() {
+        } else if let Some(port_group) = best() {
             let state = process.open_grpc_connection(peer, stream.is_encrypted());
-            Box::pin(grpc::connection::serve(home, Entrance::NodePort(groups), stream, state)).await;
+            Box::pin(grpc::connection::serve(port_group, Entrance::NodePort(groups), stream, state)).await;
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_broker::clients::Client;
+use raftmq_broker::clients::Connection;
 use raftmq_broker::counters::traffic::TopicTraffic;
 use raftmq_broker::metadata::dynamic_config::DynamicConfig;
 use raftmq_broker::observe::lag::{TopicLag, consumer_lags};

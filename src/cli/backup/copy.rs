@@ -130,7 +130,7 @@ async fn back_up_before_expiry(
 }
 
 /// The members of a group that answer.
-struct Survey {
+struct ReachableMembers {
     /// The log from the latest start to the latest commit of any member. Everything before that start has expired.
     log: CommitLogView,
     /// The admin APIs. The leader's is the last, as it has the most work.
@@ -139,7 +139,7 @@ struct Survey {
     has_leader: bool,
 }
 
-async fn survey(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
+async fn reachable_members(client: &AdminClient<'_>) -> anyhow::Result<ReachableMembers> {
     let cluster = client.fetch_cluster(&client.addr).await?;
     let mut log = describe(client, &client.addr).await?;
     let mut members = vec![(is_current(client, &client.addr, &log).await, client.addr.clone())];
@@ -162,7 +162,7 @@ async fn survey(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
         log.committed_end = log.committed_end.max(end);
         has_leader = true;
     }
-    Ok(Survey {
+    Ok(ReachableMembers {
         log,
         has_leader,
         addresses: members.into_iter().map(|(_, addr)| addr).collect(),
@@ -180,12 +180,12 @@ async fn is_current(client: &AdminClient<'_>, addr: &str, log: &CommitLogView) -
     }
 }
 
-async fn survey_after_election(client: &AdminClient<'_>) -> anyhow::Result<Survey> {
+async fn reachable_members_after_election(client: &AdminClient<'_>) -> anyhow::Result<ReachableMembers> {
     let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
-        let survey = survey(client).await?;
-        if survey.has_leader || Instant::now() >= deadline {
-            return Ok(survey);
+        let reachable_members = reachable_members(client).await?;
+        if reachable_members.has_leader || Instant::now() >= deadline {
+            return Ok(reachable_members);
         }
         sleep(LEADER_POLL_INTERVAL).await;
     }
@@ -198,7 +198,8 @@ async fn back_up(
     world: &World,
 ) -> anyhow::Result<()> {
     let began_ms = world.clock.now_ms();
-    let Survey { log, addresses, nodes, has_leader } = survey_after_election(client).await?;
+    let ReachableMembers { log, addresses, nodes, has_leader } =
+        reachable_members_after_election(client).await?;
     let name = &log.broker_name;
     let mut manifest =
         Manifest { nodes, began_ms, is_unconfirmed: !has_leader, ..usable_backup(location, &log).await? };

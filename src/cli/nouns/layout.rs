@@ -118,7 +118,7 @@ async fn watch(operator: &Operator, id: u64) -> anyhow::Result<Value> {
             }
         };
         answered_at = Instant::now();
-        // A node that cannot reach the leader of the home answers with an older layout.
+        // A node that cannot reach the leader of the first broker group answers with an older layout.
         if let Some(change) = layout_of(&answer)?.change.filter(|change| change.id >= id) {
             if change.id > id {
                 return Ok(answer);

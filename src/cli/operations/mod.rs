@@ -1,4 +1,4 @@
-//! What commands share to execute the operations of `raftmq-api` through a node's HTTP API, and to print the results.
+//! Executes the operations of `raftmq-api` through a node's HTTP API, and prints the results.
 //!
 //! | module | content |
 //! |---|---|

@@ -11,8 +11,8 @@
 //!    its leader has checked them, and so do those of a group that has missed changes of the cluster's journal. A node that
 //!    knows no users and has no replica of that broker group borrows the users that all other broker groups have in common.
 //!
-//! In a cluster that has grown to several broker groups, the third source also needs a witness whenever the member was away:
-//! `crates/cluster/src/level9/witnesses.rs`. Without one, the node accepts no login.
+//! In a cluster that has grown to several broker groups, the third source also needs a confirmation of its users whenever the member was away:
+//! `crates/cluster/src/level9/confirmations.rs`. Without one, the node accepts no login.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,13 +22,13 @@ use parking_lot::Mutex;
 use raftmq_access::{AccessControl, Directory};
 use raftmq_cluster::brokers::Brokers;
 use raftmq_cluster::level9::{
-    MissedUsers, MissedUsersAnswer, UserLag, hear_witnesses, missed_by_any_group, user_lag,
+    MissedUsers, MissedUsersAnswer, UserLag, ask_for_missed_users, missed_by_any_group, user_lag,
 };
 use raftmq_front::UsersByGroup;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::refused_users::RefusedUsers;
-use crate::node::member::{Member, NO_WITNESS_REASON, RunningMember, has_left};
+use crate::node::member::{Member, RunningMember, UNCONFIRMED_REASON, has_left};
 
 /// Outdated users are noticed, and the users of a leader are fetched, at this interval.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
@@ -78,8 +78,8 @@ impl MemberLogins<'_> {
                     biased;
                     () = self.wait_until_table_is_current() => {
                         // A member that only trusts its own files must not vouch for others.
-                        if !self.member.trusts_stored_users() || self.member.witness().changes().is_some() {
-                            self.member.witness().set(MissedUsers::default());
+                        if !self.member.trusts_stored_users() || self.member.user_confirmation().changes().is_some() {
+                            self.member.user_confirmation().set(MissedUsers::default());
                         }
                         stand_in.end();
                     }
@@ -104,32 +104,32 @@ impl MemberLogins<'_> {
     }
 
     /// Returns false while nobody can tell which changes of users the member has missed while it was away.
-    async fn has_witness(&self) -> bool {
-        let witness = self.member.witness();
+    async fn is_confirmed(&self) -> bool {
+        let user_confirmation = self.member.user_confirmation();
         if self.is_away() {
-            witness.end();
-        } else if witness.changes().is_some() {
+            user_confirmation.end();
+        } else if user_confirmation.changes().is_some() {
             return true;
         }
-        let missed_answer = match Box::pin(hear_witnesses(self.brokers, self.member.name())).await {
+        let missed_answer = match Box::pin(ask_for_missed_users(self.brokers, self.member.name())).await {
             MissedUsersAnswer::Missing if self.member.trusts_stored_users() => MissedUsersAnswer::Unneeded,
             heard => heard,
         };
         match missed_answer {
-            MissedUsersAnswer::Unneeded => witness.end_waiting(),
+            MissedUsersAnswer::Unneeded => user_confirmation.end_waiting(),
             MissedUsersAnswer::Given(mut missed) => {
                 if !missed.is_empty() {
                     missed.absorb(self.refused.get().unwrap_or_default());
                     self.refused.set(Some(missed.clone())).await;
                 }
-                witness.set(missed);
+                user_confirmation.set(missed);
             }
             MissedUsersAnswer::Missing => {
-                if self.started.elapsed() >= LEADER_SEARCH_TIME && witness.begin_waiting() {
+                if self.started.elapsed() >= LEADER_SEARCH_TIME && user_confirmation.begin_waiting() {
                     tracing::warn!(
                         event = "no-users",
                         broker = self.member.name(),
-                        "this node was offline, and {NO_WITNESS_REASON}"
+                        "this node was offline, and {UNCONFIRMED_REASON}"
                     );
                 }
                 return false;
@@ -138,7 +138,7 @@ impl MemberLogins<'_> {
         true
     }
 
-    /// Returns true if the home cannot bring its changes to this member. The home's own members are away only while they are stopped.
+    /// Returns true if the first broker group cannot bring its changes to this member. The first broker group's own members are away only while they are stopped.
     fn is_away(&self) -> bool {
         match self.member.running() {
             Ok(RunningMember { server, .. }) => !server.is_serving() && server.state().layout.get().is_none(),
@@ -151,7 +151,7 @@ impl MemberLogins<'_> {
         let began = Instant::now();
         sleep(REFRESH_INTERVAL).await;
         if began.elapsed() >= SUSPENSION_MIN {
-            self.member.witness().end();
+            self.member.user_confirmation().end();
             self.member.keep_logins();
         }
     }
@@ -165,7 +165,7 @@ impl MemberLogins<'_> {
     async fn missed_changes(&self) -> Option<MissedUsers> {
         let lag = Box::pin(user_lag(self.brokers, self.member.name())).await;
         let followed = self.member.running().map_or(0, |running| running.server.state().journal.followed());
-        let is_settled = |missed: &MissedUsers| match missed.home == self.member.name() {
+        let is_settled = |missed: &MissedUsers| match missed.first_group == self.member.name() {
             true if self.member.is_idle() => !self.is_borrowing(),
             true => {
                 self.member.running().is_ok_and(|running| running.server.follows_users())
@@ -210,7 +210,7 @@ impl MemberLogins<'_> {
             {
                 // Only the applied log tells whether the broker group follows the cluster's journal.
                 group.wait_until_applied(group.status().last_index).await;
-                let is_behind = !self.has_witness().await || self.missed_changes().await.is_some();
+                let is_behind = !self.is_confirmed().await || self.missed_changes().await.is_some();
                 let fetched = self.member.config().stand_in_users.get().unwrap_or_default();
                 if !is_behind
                     && server.follows_users()
@@ -229,7 +229,7 @@ impl MemberLogins<'_> {
     /// Replaces the users that stand in for the member's table, and then waits for the next turn.
     async fn refresh(&self) {
         let config = self.member.config();
-        if !self.has_witness().await {
+        if !self.is_confirmed().await {
             config.stand_in_users.replace(Arc::default());
             return sleep(REFRESH_INTERVAL).await;
         }
@@ -254,13 +254,14 @@ impl MemberLogins<'_> {
         };
         let chosen = self.choose_users(&found, missed.as_ref());
         config.stand_in_users.replace(chosen.clone());
-        let is_home_away =
-            |missed: &MissedUsers| !missed.home.is_empty() && !found.answered.contains_key(&missed.home);
-        if let Some(mut refused) = missed.filter(is_home_away) {
+        let is_first_group_away = |missed: &MissedUsers| {
+            !missed.first_group.is_empty() && !found.answered.contains_key(&missed.first_group)
+        };
+        if let Some(mut refused) = missed.filter(is_first_group_away) {
             let compared = found.answered.values().filter(|_| chosen.version() > 0);
             compared.for_each(|users| refused.add_difference(users, &chosen));
-            if self.member.witness().changes().is_some() {
-                self.member.witness().set(refused.clone());
+            if self.member.user_confirmation().changes().is_some() {
+                self.member.user_confirmation().set(refused.clone());
             }
             self.refused.set(Some(refused).filter(|refused| !refused.is_empty())).await;
         }
@@ -287,7 +288,11 @@ impl MemberLogins<'_> {
         let Some(missed) = missed else { return Arc::new(doubtful.without_outdated(others, key)) };
         // Each change that a broker group catches up on makes its users look newer than those of the others.
         let shared = others.fold(Arc::unwrap_or_clone(doubtful), |kept, other| kept.shared_with(other, key));
-        Arc::new(if found.answered.contains_key(&missed.home) { shared } else { missed.unaffected(&shared) })
+        Arc::new(if found.answered.contains_key(&missed.first_group) {
+            shared
+        } else {
+            missed.unaffected(&shared)
+        })
     }
 
     /// Returns the users of another broker group as the last resort of a node that has no replica of its first one.

@@ -110,7 +110,7 @@ impl ChangeLog {
     /// Appends a record, and returns its position. Earlier records are about nothing after `physical_offset`.
     pub(crate) fn append(&self, content: &[u8], physical_offset: u64) -> Result<u64, StoreError> {
         if HEADER_BYTES + content.len() > RECORD_BYTES_MAX {
-            return Err(StoreError::Illegal(format!("a journal's record has {} bytes", content.len())));
+            return Err(StoreError::Illegal(format!("a record of a change log has {} bytes", content.len())));
         }
         let file_len = self.files.file_len();
         let mut tail = self.tail.write();

@@ -350,7 +350,8 @@ fn passage(shop: &Shop, group: &str, topic: &str, offset: u64) -> String {
 fn timeline_tells_how_every_kind_of_popping_consumer_group_got_past_a_message() {
     let mut shop = shop_with_jobs(&["acknowledged", "held", "unread"]);
     for popper in POPPERS {
-        let (group, topic) = (popper.group(), popper.topic());
+        let group = popper.group();
+        let topic = popper.topic();
         assert_eq!(popper.pop(&mut shop, 2).len(), 2);
         wait_until("the leases", || passage(&shop, &group, "Jobs", 1) == "in_flight");
         shop.run(&format!("group acknowledge {group} Jobs broker-a/0/0 --yes"));

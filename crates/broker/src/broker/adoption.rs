@@ -14,13 +14,13 @@ use crate::state::{Handover, HandoverCommand};
 const ENTRY_BYTES: usize = 128 << 10;
 
 /// A message of another broker group.
-pub struct Adoptee<'a> {
+pub struct HandedOverMessage<'a> {
     pub record: RecordView<'a>,
     /// The time at which a delayed message is due; `None` for a dead letter.
     pub due_ms: Option<i64>,
 }
 
-impl Adoptee<'_> {
+impl HandedOverMessage<'_> {
     fn offset(&self) -> u64 {
         self.record.queue_offset().cast_unsigned()
     }
@@ -32,7 +32,7 @@ impl<C: Connection> Broker<C> {
     ///
     /// # Errors
     /// This member does not lead, or a copy cannot be stored.
-    pub async fn adopt(&self, series: &str, messages: &[Adoptee<'_>]) -> Result<(), Error> {
+    pub async fn adopt(&self, series: &str, messages: &[HandedOverMessage<'_>]) -> Result<(), Error> {
         let mut leadership = Leadership::current(&self.replica)?;
         let lock = leadership.lock_copies().await;
         lock.wait_until_dispatched().await;

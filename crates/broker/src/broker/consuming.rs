@@ -10,10 +10,10 @@ use crate::clients::{Connection, SubscriptionLookup};
 use crate::consume::interventions::{Intervention, Skip};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
-use crate::consume::owed::{Fate, Passage, fate_of, passage_of};
+use crate::consume::owed::{ConsumeState, PassReason, consume_state_of, pass_reason_of};
 use crate::error::{Error, FilterError};
 use crate::queue::filter::Filter;
-use crate::queue::retry_queues::Pair;
+use crate::queue::retry_queues::GroupTopic;
 use crate::queue::stale_offsets::GroupPlace;
 use crate::state::{Subscriber, SubscriptionGroup};
 
@@ -202,20 +202,20 @@ impl<C: Connection> Broker<C> {
     }
 
     /// Returns what has become of a message in a consumer group, or `None` if that is unknown. May block on the disk.
-    pub fn fate_of(&self, group: &str, message: &RecordView<'_>) -> Option<Fate> {
-        fate_of(&self.replica, &self.views.index, group, message)
+    pub fn consume_state_of(&self, group: &str, message: &RecordView<'_>) -> Option<ConsumeState> {
+        consume_state_of(&self.replica, &self.views.index, group, message)
     }
 
-    /// Tells how a consumer group got past a message whose fate is [`Fate::Passed`]. May block on the disk.
-    pub fn passage_of(&self, group: &str, message: &RecordView<'_>) -> Passage {
-        passage_of(&self.replica, &self.views.index, group, message).unwrap_or(Passage::Unknown)
+    /// Tells how a consumer group got past a message whose state is [`ConsumeState::Passed`]. May block on the disk.
+    pub fn pass_reason_of(&self, group: &str, message: &RecordView<'_>) -> PassReason {
+        pass_reason_of(&self.replica, &self.views.index, group, message).unwrap_or(PassReason::Unknown)
     }
 
     /// Counts the messages of a topic that a consumer group has sent back and not got again. May block on the disk.
     ///
     /// # Errors
     /// A message cannot be read.
-    pub fn count_sent_back(&self, pair: Pair<'_>) -> Result<u64, Error> {
+    pub fn count_sent_back(&self, pair: GroupTopic<'_>) -> Result<u64, Error> {
         self.retries.count_sent_back(pair)
     }
 }

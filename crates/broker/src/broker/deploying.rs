@@ -106,7 +106,7 @@ impl<C: Connection> Broker<C> {
         let is_subscribed =
             self.clients.audience(group, None).is_some_and(|audience| audience.subscribes_to(name));
         let base =
-            state.lanes.family_of(group).map(|family| family.base.clone()).filter(|base| base != group);
+            state.lanes.lane_set_of(group).map(|lane_set| lane_set.base.clone()).filter(|base| base != group);
         let reason = if *name == retry_topic(group)
             || state.groups.get(group).is_some_and(|group| group.lite().is_some())
         {
@@ -124,8 +124,8 @@ impl<C: Connection> Broker<C> {
                 "cannot delete the offsets, because {group} is a lane of {base}, which reads {name}: \
                  delete the offsets of {base} first"
             )
-        } else if state.lanes.family_of(group).is_some_and(|family| {
-            family.base == group && self.delivery_control.is_wanted_by_relatives(&family, group, name)
+        } else if state.lanes.lane_set_of(group).is_some_and(|lane_set| {
+            lane_set.base == group && self.delivery_control.is_wanted_by_relatives(&lane_set, group, name)
         }) {
             format!(
                 "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first"

@@ -44,9 +44,11 @@ impl<C: Connection> Broker<C> {
     /// # Errors
     /// This member does not lead, or the log takes no change.
     pub async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
-        let family = self.replica.state().lanes.family_of(deletion.name);
-        if let Some(family) = family.filter(|family| family.base == deletion.name && deletion.with_offsets) {
-            for lane in family.running_lanes().collect::<Vec<_>>() {
+        let lane_set = self.replica.state().lanes.lane_set_of(deletion.name);
+        if let Some(lane_set) =
+            lane_set.filter(|lane_set| lane_set.base == deletion.name && deletion.with_offsets)
+        {
+            for lane in lane_set.running_lanes().collect::<Vec<_>>() {
                 Box::pin(self.consumer_groups.change_group(&GroupChange::lane_end(lane))).await?;
             }
         }

@@ -18,8 +18,8 @@ use crate::leader::{Entry, Leadership};
 use crate::queue::QueueKind;
 use crate::queue::reader::QueueReader;
 use crate::state::{
-    Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, Era, NewQueue, Reshaping, Stage, Topic,
-    perm,
+    Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, NewQueue, Reshaping, RoutePhase, Stage,
+    Topic, perm,
 };
 
 /// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,
@@ -63,14 +63,18 @@ impl<C: Connection> Broker<C> {
         {
             return 0;
         }
-        let rivals = self.delivery_control.rivals(group, topic);
-        let family = self.replica.state().lanes.family_of(group);
+        let other_filters = self.delivery_control.other_filters(group, topic);
+        let lane_set = self.replica.state().lanes.lane_set_of(group);
         let is_unwanted = |record: RecordView<'_>| {
-            !rivals.iter().any(|rival| rival.wants(family.as_deref(), &record, &mut 0))
+            !other_filters.iter().any(|other_filter| other_filter.wants(lane_set.as_deref(), &record, &mut 0))
         };
         let reader = QueueReader::new(&self.replica, topic, backlog.queue_id);
         let is_unwanted_at = |offset: u64| matches!(reader.unexpired_message(offset), Ok(Some(slice)) if RecordView::parse(&slice).is_ok_and(is_unwanted));
-        if !rivals.is_empty() && tail.all(is_unwanted_at) { backlog.max_offset - backlog.next } else { 0 }
+        if !other_filters.is_empty() && tail.all(is_unwanted_at) {
+            backlog.max_offset - backlog.next
+        } else {
+            0
+        }
     }
 
     /// Returns the topic, the id and the end of each queue that has messages and takes no more sends.
@@ -232,11 +236,15 @@ impl<C: Connection> Broker<C> {
         Ok(())
     }
 
-    /// Lets consumer groups consume up to these eras of a barrier.
+    /// Lets consumer groups consume up to these phases of a barrier.
     ///
     /// # Errors
     /// This member is not the leader.
-    pub async fn release_readers(&self, barrier: &Barrier, readers: Vec<(String, Era)>) -> Result<(), Error> {
+    pub async fn release_readers(
+        &self,
+        barrier: &Barrier,
+        readers: Vec<(String, RoutePhase)>,
+    ) -> Result<(), Error> {
         let Reshaping { id, ref topic, .. } = barrier.reshaping;
         self.change_barriers(|_| BarrierCommand::Release { id, topic: topic.clone(), readers }).await
     }
@@ -251,20 +259,20 @@ impl<C: Connection> Broker<C> {
             .map(drop)
     }
 
-    /// Returns the first era of a barrier that a consumer group has not consumed on this broker group. May block on the disk.
+    /// Returns the first phase of a barrier that a consumer group has not consumed on this broker group. May block on the disk.
     ///
     /// # Errors
     /// A queue cannot be read now.
-    pub fn first_unconsumed_era(&self, barrier: &Barrier, group: &str) -> Result<Era, StoreError> {
-        for era in [Era::Old, Era::Mixed] {
-            if !self.has_consumed(barrier, group, era)? {
-                return Ok(era);
+    pub fn first_unconsumed_phase(&self, barrier: &Barrier, group: &str) -> Result<RoutePhase, StoreError> {
+        for phase in [RoutePhase::Old, RoutePhase::Mixed] {
+            if !self.has_consumed(barrier, group, phase)? {
+                return Ok(phase);
             }
         }
-        Ok(Era::New)
+        Ok(RoutePhase::New)
     }
 
-    fn has_consumed(&self, barrier: &Barrier, group: &str, era: Era) -> Result<bool, StoreError> {
+    fn has_consumed(&self, barrier: &Barrier, group: &str, phase: RoutePhase) -> Result<bool, StoreError> {
         let replica = &self.replica;
         let name = &barrier.reshaping.topic;
         // Nobody waits for messages that the consumer group cannot get.
@@ -272,12 +280,12 @@ impl<C: Connection> Broker<C> {
         let Some((topic, settings)) = topic.zip(replica.state().groups.get(group)) else { return Ok(true) };
         let dispatched = replica.store().dispatched_physical_offset();
         if let Some(lite) = settings.lite().filter(|lite| lite.parent == name) {
-            let end = barrier.end_of(era, 0);
+            let end = barrier.end_of(phase, 0);
             return Ok(end <= dispatched
                 && LiteLag::of(replica, lite)?.oldest.is_none_or(|oldest| oldest.physical_offset >= end));
         }
         for queue_id in 0..topic.read_queues {
-            let end = barrier.end_of(era, queue_id);
+            let end = barrier.end_of(phase, queue_id);
             if end > dispatched {
                 return Ok(false);
             }

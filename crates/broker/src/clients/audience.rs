@@ -11,35 +11,35 @@ use super::subscriptions::{MemberSubscriptions, Subscriptions};
 pub(crate) struct Audience {
     /// The settings of the latest heartbeat.
     pub(crate) settings: ConsumeSettings,
-    /// The subscriptions of each party.
-    pub(crate) parties: Arc<[Arc<Subscriptions>]>,
+    /// The subscriptions of each variant.
+    pub(crate) variants: Arc<[Arc<Subscriptions>]>,
     /// The subscriptions of the member that reads, if they are known.
     pub(crate) own: Option<MemberSubscriptions>,
 }
 
-/// Returns true if these parties subscribe differently.
-fn disagree(parties: &[Arc<Subscriptions>]) -> bool {
-    parties.len() > 1
+/// Returns true if these variants of subscriptions differ.
+fn disagree(variants: &[Arc<Subscriptions>]) -> bool {
+    variants.len() > 1
 }
 
 impl Audience {
     /// Returns true if the consumers subscribe differently.
     pub(crate) fn disagrees(&self) -> bool {
-        disagree(&self.parties)
+        disagree(&self.variants)
     }
 
     /// Returns true if the reader broadcasts or, without a known reader, if all consumers do.
     pub(crate) fn is_broadcasting(&self) -> bool {
-        let broadcasts = |party: &Arc<Subscriptions>| party.model == MessageModel::Broadcasting;
+        let broadcasts = |variant: &Arc<Subscriptions>| variant.model == MessageModel::Broadcasting;
         match &self.own {
             Some(own) => broadcasts(&own.shared),
-            None if self.parties.is_empty() => self.settings.model == MessageModel::Broadcasting,
-            None => self.parties.iter().all(broadcasts),
+            None if self.variants.is_empty() => self.settings.model == MessageModel::Broadcasting,
+            None => self.variants.iter().all(broadcasts),
         }
     }
 
     pub(crate) fn subscribes_to(&self, topic: &str) -> bool {
-        self.parties.iter().any(|party| party.get(topic).is_some())
+        self.variants.iter().any(|variant| variant.get(topic).is_some())
     }
 }
 
@@ -66,7 +66,7 @@ impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
         let member = connection.and_then(|connection| group.members.get(connection));
         Some(Audience {
             settings: group.consume_settings,
-            parties: group.running.clone(),
+            variants: group.running.clone(),
             own: member.and_then(|member| member.subscriptions.clone()),
         })
     }

@@ -13,8 +13,8 @@ pub trait Connection: Send + Sync + 'static {
     fn address(&self) -> SocketAddr;
     /// Returns true once the connection has ended, so that no request can reach the client over it.
     fn is_closed(&self) -> bool;
-    /// Returns true if the client gets its retries without subscribing to them.
-    fn gets_retries_unasked(&self) -> bool {
+    /// Returns true for a gRPC client, which gets its retries without subscribing to them.
+    fn is_grpc(&self) -> bool {
         false
     }
 }

@@ -1,4 +1,4 @@
-//! [`ConsumerGroup`]: the members of one consumer group and their subscriptions. The members that subscribe alike are a *party*.
+//! [`ConsumerGroup`]: the members of one consumer group and their subscriptions. Each distinct set of subscriptions is a variant.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,22 +11,22 @@ use super::data::{Connection, ConsumeSettings, ConsumerData, MessageModel, Subsc
 use super::members::{Member, Members};
 use super::subscriptions::{Declared, MemberSubscriptions, Subscriptions, fingerprint_of};
 
-struct Party {
+struct SubscriptionVariant {
     subscriptions: Arc<Subscriptions>,
     connections: usize,
-    /// The address for which the memory of the subscriptions counts: that of the party's first member.
+    /// The address for which the memory of the subscriptions counts: that of the variant's first member.
     holder: IpAddr,
 }
 
 pub(super) struct ConsumerGroup<C: Connection> {
     pub(super) consume_settings: ConsumeSettings,
     pub(super) members: Members<C>,
-    /// The parties by the fingerprints of their subscriptions.
-    parties: BTreeMap<u64, Party>,
-    /// The subscriptions of each party that has a consumer. An older connection of a consumer can still have the
+    /// The variants by the fingerprints of their subscriptions.
+    variants: BTreeMap<u64, SubscriptionVariant>,
+    /// The subscriptions of each variant that has a consumer. An older connection of a consumer can still have the
     /// subscriptions that this consumer has replaced over another connection, and these are left out.
     pub(super) running: Arc<[Arc<Subscriptions>]>,
-    /// The subscribed topics that some parties have lacked, each with the time at which that began.
+    /// The subscribed topics that some variants have lacked, each with the time at which that began.
     pub(super) added_topics: BTreeMap<String, Instant>,
 }
 
@@ -35,7 +35,7 @@ impl<C: Connection> Default for ConsumerGroup<C> {
         Self {
             consume_settings: ConsumeSettings::default(),
             members: Members::default(),
-            parties: BTreeMap::new(),
+            variants: BTreeMap::new(),
             running: Arc::default(),
             added_topics: BTreeMap::new(),
         }
@@ -48,8 +48,8 @@ impl<C: Connection> ConsumerGroup<C> {
         self.consume_settings.model != MessageModel::Broadcasting && !self.members.is_empty()
     }
 
-    pub(super) fn has_several_parties(&self) -> bool {
-        self.parties.len() > 1
+    pub(super) fn has_several_variants(&self) -> bool {
+        self.variants.len() > 1
     }
 
     /// Returns the subscriptions that a heartbeat gives the member on a connection. A version that is not newer replaces
@@ -70,8 +70,8 @@ impl<C: Connection> ConsumerGroup<C> {
             }
         }
         let fingerprint = fingerprint_of(data.consume_settings.model, &declared);
-        let shared = match self.parties.get(&fingerprint) {
-            Some(party) => party.subscriptions.clone(),
+        let shared = match self.variants.get(&fingerprint) {
+            Some(variant) => variant.subscriptions.clone(),
             None => Arc::new(Subscriptions::compile(data.consume_settings.model, &declared, fingerprint)),
         };
         let starts_at_end = data.consume_settings.surely_starts_at_end();
@@ -87,16 +87,16 @@ impl<C: Connection> ConsumerGroup<C> {
     /// Returns by how many bytes the memory grows if the member on a connection gets these subscriptions.
     pub(super) fn growth_by(&self, connection: u64, new: &MemberSubscriptions) -> usize {
         let bytes_if = |member: &MemberSubscriptions, connections: Option<usize>| {
-            let is_alone =
-                self.parties.get(&member.shared.fingerprint).map(|party| party.connections) == connections;
+            let is_alone = self.variants.get(&member.shared.fingerprint).map(|variant| variant.connections)
+                == connections;
             size_of_val(&*member.versions) + if is_alone { member.shared.memory_bytes() } else { 0 }
         };
         let before = self.members.get(connection).and_then(|member| member.subscriptions.as_ref());
         bytes_if(new, None).saturating_sub(before.map_or(0, |before| bytes_if(before, Some(1))))
     }
 
-    /// Counts a member that has been added or renewed in its party.
-    pub(super) fn join_party(
+    /// Counts a member that has been added or renewed in its variant.
+    pub(super) fn join_variant(
         &mut self,
         connection: u64,
         new: MemberSubscriptions,
@@ -105,34 +105,34 @@ impl<C: Connection> ConsumerGroup<C> {
         let Some(member) = self.members.get_mut(connection) else { return };
         let holder = member.client.connection.address().ip();
         bytes.add(holder, size_of_val(&*new.versions));
-        let party = self.parties.entry(new.shared.fingerprint).or_insert_with(|| {
+        let variant = self.variants.entry(new.shared.fingerprint).or_insert_with(|| {
             bytes.add(holder, new.shared.memory_bytes());
-            Party { subscriptions: new.shared.clone(), connections: 0, holder }
+            SubscriptionVariant { subscriptions: new.shared.clone(), connections: 0, holder }
         });
-        party.connections += 1;
+        variant.connections += 1;
         member.subscriptions = Some(new);
     }
 
-    /// Takes a member that has been removed or replaced out of its party.
-    pub(super) fn leave_party(&mut self, member: &Member<C>, bytes: &mut AddressCounts) {
+    /// Takes a member that has been removed or replaced out of its variant.
+    pub(super) fn leave_variant(&mut self, member: &Member<C>, bytes: &mut AddressCounts) {
         let Some(old) = &member.subscriptions else { return };
         bytes.sub(member.client.connection.address().ip(), size_of_val(&*old.versions));
-        let Some(party) = self.parties.get_mut(&old.shared.fingerprint) else { return };
-        party.connections -= 1;
-        if party.connections == 0 {
-            bytes.sub(party.holder, party.subscriptions.memory_bytes());
-            self.parties.remove(&old.shared.fingerprint);
+        let Some(variant) = self.variants.get_mut(&old.shared.fingerprint) else { return };
+        variant.connections -= 1;
+        if variant.connections == 0 {
+            bytes.sub(variant.holder, variant.subscriptions.memory_bytes());
+            self.variants.remove(&old.shared.fingerprint);
         }
     }
 
     /// Brings [`Self::running`] up to date after a change of the members, and logs when they begin or cease to disagree.
     /// Returns the earlier value if it has changed.
     pub(super) fn update_running(&mut self, group: &str) -> Option<Arc<[Arc<Subscriptions>]>> {
-        let mut running: Vec<_> = match self.has_several_parties() {
+        let mut running: Vec<_> = match self.has_several_variants() {
             true => {
                 self.members.client_ids().filter_map(|id| self.present_subscriptions(id)).cloned().collect()
             }
-            false => self.parties.values().map(|party| party.subscriptions.clone()).collect(),
+            false => self.variants.values().map(|variant| variant.subscriptions.clone()).collect(),
         };
         running.sort_by_key(|subscriptions| subscriptions.fingerprint);
         running.dedup();
@@ -156,11 +156,11 @@ impl<C: Connection> ConsumerGroup<C> {
 
     fn note_added_topics(&mut self, running: &[Arc<Subscriptions>]) {
         let mut subscribers = BTreeMap::new();
-        for topic in running.iter().flat_map(|party| party.topics()) {
+        for topic in running.iter().flat_map(|variant| variant.topics()) {
             *subscribers.entry(topic).or_insert(0) += 1;
         }
         self.added_topics.retain(|topic, _| subscribers.contains_key(topic.as_str()));
-        for (topic, _) in subscribers.into_iter().filter(|(_, parties)| *parties < running.len()) {
+        for (topic, _) in subscribers.into_iter().filter(|(_, variants)| *variants < running.len()) {
             self.added_topics.entry(topic.to_owned()).or_insert_with(Instant::now);
         }
     }
@@ -189,8 +189,8 @@ impl<C: Connection> ConsumerGroup<C> {
     }
 }
 
-pub(super) fn topics_of(parties: &[Arc<Subscriptions>]) -> Vec<&str> {
-    let mut topics: Vec<_> = parties.iter().flat_map(|party| party.topics()).collect();
+pub(super) fn topics_of(variants: &[Arc<Subscriptions>]) -> Vec<&str> {
+    let mut topics: Vec<_> = variants.iter().flat_map(|variant| variant.topics()).collect();
     topics.sort_unstable();
     topics.dedup();
     topics

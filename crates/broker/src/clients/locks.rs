@@ -71,8 +71,8 @@ impl QueueLockManager {
 
     /// Fails for orderly consumers that arrive while a lane runs, as the creation of a lane fails while they run.
     fn check_without_lanes(&self, group: &str) -> Result<(), Error> {
-        let family = self.replica.state().lanes.family_of(group);
-        let Some(lane) = family.as_ref().and_then(|family| family.running_lanes().next()) else {
+        let lane_set = self.replica.state().lanes.lane_set_of(group);
+        let Some(lane) = lane_set.as_ref().and_then(|lane_set| lane_set.running_lanes().next()) else {
             return Ok(());
         };
         if self.has_locks(group) {
@@ -89,8 +89,8 @@ impl QueueLockManager {
 
     /// Returns true if orderly consumers of a consumer group wait for the end of its lanes.
     pub fn waits_for_lanes(&self, group: &str) -> bool {
-        let family = self.replica.state().lanes.family_of(group);
-        family.is_some_and(|family| family.running_lanes().next().is_some())
+        let lane_set = self.replica.state().lanes.lane_set_of(group);
+        lane_set.is_some_and(|lane_set| lane_set.running_lanes().next().is_some())
             && self.refused.lock().get(group).is_some_and(|at| at.elapsed() < REFUSAL_TIME)
     }
 

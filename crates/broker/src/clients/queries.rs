@@ -73,27 +73,27 @@ impl<C: Connection> ClientRegistry<C> {
     /// If the members of a consumer group have inconsistent subscriptions, returns their client ids, grouped into one list per
     /// distinct set of subscriptions. Otherwise the result is empty. An id can be in several lists if several processes use it.
     pub fn subscription_conflicts(&self, group: &str) -> Vec<Vec<String>> {
-        let parties: Vec<_> = self.parties(group).into_iter().map(|(_, ids)| ids).collect();
-        if parties.len() > 1 { parties } else { Vec::new() }
+        let variants: Vec<_> = self.variants(group).into_iter().map(|(_, ids)| ids).collect();
+        if variants.len() > 1 { variants } else { Vec::new() }
     }
 
-    /// Returns the subscriptions of each party of a consumer group, with the sorted client ids of that party.
-    pub fn parties(&self, group: &str) -> Vec<(Arc<Subscriptions>, Vec<String>)> {
+    /// Returns the subscriptions of each variant of a consumer group, with the sorted client ids of that variant.
+    pub fn variants(&self, group: &str) -> Vec<(Arc<Subscriptions>, Vec<String>)> {
         let tables = self.tables.lock();
-        let mut parties = BTreeMap::new();
+        let mut variants = BTreeMap::new();
         for member in
             tables.consumers.get(group).into_iter().flat_map(|group| group.members.distinct_members())
         {
             if let Some(own) = &member.subscriptions {
                 let (_, ids) =
-                    parties.entry(own.shared.fingerprint).or_insert((own.shared.clone(), BTreeSet::new()));
+                    variants.entry(own.shared.fingerprint).or_insert((own.shared.clone(), BTreeSet::new()));
                 ids.insert(member.client.id.to_string());
             }
         }
-        let mut parties: Vec<_> =
-            parties.into_values().map(|(party, ids)| (party, Vec::from_iter(ids))).collect();
-        parties.sort_by(|(_, one), (_, other)| one.cmp(other));
-        parties
+        let mut variants: Vec<_> =
+            variants.into_values().map(|(variant, ids)| (variant, Vec::from_iter(ids))).collect();
+        variants.sort_by(|(_, one), (_, other)| one.cmp(other));
+        variants
     }
 
     /// Returns the sorted names of the consumer groups whose consumers subscribe differently.

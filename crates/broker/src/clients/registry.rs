@@ -125,8 +125,8 @@ impl<C: Connection> ClientRegistry<C> {
             earlier.zip(own.as_ref()).is_some_and(|(earlier, own)| earlier.shared != own.shared);
         let is_renewal =
             !is_renamed && earlier.map(|earlier| &earlier.versions) == own.as_ref().map(|own| &own.versions);
-        own.into_iter().for_each(|own| group.join_party(connection, own, &mut tables.subscription_bytes));
-        before.iter().for_each(|before| group.leave_party(before, &mut tables.subscription_bytes));
+        own.into_iter().for_each(|own| group.join_variant(connection, own, &mut tables.subscription_bytes));
+        before.iter().for_each(|before| group.leave_variant(before, &mut tables.subscription_bytes));
         let replaced =
             (is_filter_changed || !is_renewal).then(|| group.update_running(&data.group)).flatten();
         if replaced.is_some() {

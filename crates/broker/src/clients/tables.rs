@@ -113,7 +113,7 @@ impl<C: Connection> ClientTables<C> {
         let Some(group) = self.consumers.get_mut(name) else { return false };
         let present = group.members.count();
         let Some(removed) = group.members.remove(connection) else { return false };
-        group.leave_party(&removed, &mut self.subscription_bytes);
+        group.leave_variant(&removed, &mut self.subscription_bytes);
         if group.update_running(name).is_some() {
             self.resubscribed.insert(name.clone());
             self.resubscription.notify_one();

@@ -31,10 +31,10 @@ impl<C: Connection> Roster<'_, C> {
             if !self.replica.state().groups.has(&group) {
                 continue;
             }
-            for (party, ids) in self.clients.parties(&group) {
-                let assigns = kind == ConsumeType::Actively && party.topics().next().is_none();
+            for (variant, ids) in self.clients.variants(&group) {
+                let assigns = kind == ConsumeType::Actively && variant.topics().next().is_none();
                 let existing =
-                    party.topics().filter(|topic| self.replica.topic_or_light_queue(topic).is_ok());
+                    variant.topics().filter(|topic| self.replica.topic_or_light_queue(topic).is_ok());
                 for topic in existing.map(Some).chain(assigns.then_some(None)) {
                     names.extend(
                         ids.iter().map(|client_id| BroadcasterKey { group: &group, topic, client_id }.name()),

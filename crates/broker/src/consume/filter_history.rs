@@ -98,9 +98,10 @@ impl<C: Connection> FilterRecorder<'_, C> {
     }
 
     fn running_filters(&self, group: &str) -> BTreeMap<String, FilterTexts> {
-        let parties = self.clients.audience(group, None).map(|audience| audience.parties).unwrap_or_default();
+        let variants =
+            self.clients.audience(group, None).map(|audience| audience.variants).unwrap_or_default();
         let mut by_topic = BTreeMap::<_, FilterTexts>::new();
-        for own in parties.iter().flat_map(|party| party.all()).filter(|own| own.filter.is_ok()) {
+        for own in variants.iter().flat_map(|variant| variant.all()).filter(|own| own.filter.is_ok()) {
             let data = &own.data;
             by_topic
                 .entry(data.topic.clone())
@@ -108,7 +109,7 @@ impl<C: Connection> FilterRecorder<'_, C> {
                 .insert((data.expression_type.clone(), data.expression.clone()));
         }
         for (topic, filters) in &mut by_topic {
-            if parties.iter().any(|party| party.filter(topic) == Some(&Filter::All)) {
+            if variants.iter().any(|variant| variant.filter(topic) == Some(&Filter::All)) {
                 filters.clear();
             } else if filters.iter().map(|(kind, expression)| kind.len() + expression.len()).sum::<usize>()
                 > FILTER_BYTES_MAX

@@ -166,7 +166,7 @@ impl Intervention<'_> {
         let retries = retry_topic(group);
         let pulls = |topic| self.offsets.readers.reads(Protocol::Pull, group, topic);
         let lacks_retries =
-            |audience: &Audience| audience.parties.iter().all(|party| party.get(&retries).is_none());
+            |audience: &Audience| audience.variants.iter().all(|variant| variant.get(&retries).is_none());
         if self.audience.as_ref().is_some_and(lacks_retries)
             && pulls(origin_topic(message))
             && !pulls(&retries)
@@ -232,18 +232,18 @@ impl Intervention<'_> {
         if let Some(owner) = addressee(message) {
             return owner != self.group;
         }
-        let family = self.replica.state().lanes.family_of(self.group);
-        family.is_some_and(|family| family.owner_of(message, &mut 0) != self.group)
+        let lane_set = self.replica.state().lanes.lane_set_of(self.group);
+        lane_set.is_some_and(|lane_set| lane_set.owner_of(message, &mut 0) != self.group)
             || self.is_filtered_out(message)
     }
 
     /// Only push consumers are known to read with the filter that they have registered.
     fn is_filtered_out(&self, message: &RecordView<'_>) -> bool {
         let topic = message.topic();
-        let Some(Audience { settings, parties, .. }) = &self.audience else { return false };
-        let [party] = &parties[..] else { return false };
+        let Some(Audience { settings, variants, .. }) = &self.audience else { return false };
+        let [variant] = &variants[..] else { return false };
         settings.kind == ConsumeType::Passively
             && self.delivery_control.is_independent(self.group, topic, QueueKind::of_topic(topic))
-            && party.filter(topic).is_some_and(|filter| !filter.matches_record(message, &mut 0))
+            && variant.filter(topic).is_some_and(|filter| !filter.matches_record(message, &mut 0))
     }
 }

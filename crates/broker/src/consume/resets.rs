@@ -25,7 +25,7 @@ use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
 use crate::produce::send::{FailedDelivery, MessageCopy};
 use crate::queue::queues::{QueueLookup, read_all};
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_queues::{Pair, is_retry_queue, popped_topic};
+use crate::queue::retry_queues::{GroupTopic, is_retry_queue, popped_topic};
 use crate::replica::Replica;
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, Incident,
@@ -120,7 +120,7 @@ impl OffsetResetter {
         is_force: bool,
     ) -> Result<Vec<(u32, u64)>, Error> {
         let movement = if is_force { Movement::Any } else { Movement::Unforced };
-        self.reset_family(group, topic, queue_id, target, movement).await
+        self.reset_lane_set(group, topic, queue_id, target, movement).await
     }
 
     /// Like [`Self::reset_group_offsets`], but skips no message and no retry.
@@ -131,11 +131,11 @@ impl OffsetResetter {
         queue_id: Option<i32>,
         target: OffsetTarget,
     ) -> Result<Vec<(u32, u64)>, Error> {
-        self.reset_family(group, topic, queue_id, target, Movement::Rewind).await
+        self.reset_lane_set(group, topic, queue_id, target, Movement::Rewind).await
     }
 
     /// Resets a consumer group and its lanes, and returns the offsets of the consumer group.
-    async fn reset_family(
+    async fn reset_lane_set(
         &self,
         group: &str,
         topic: &Topic,
@@ -158,10 +158,10 @@ impl OffsetResetter {
     /// whose rule is forgotten owns no messages any more, so only a reset that `skips_retries` concerns it.
     pub fn lanes_to_reset(&self, base: &str, topic: &str, skips_retries: bool) -> Vec<String> {
         let state = self.replica.state();
-        let family =
-            state.lanes.family_of(base).filter(|family| family.base == base && state.topics.has(topic));
+        let lane_set =
+            state.lanes.lane_set_of(base).filter(|lane_set| lane_set.base == base && state.topics.has(topic));
         let mut lanes: BTreeSet<_> =
-            family.iter().flat_map(|family| family.lanes()).map(str::to_owned).collect();
+            lane_set.iter().flat_map(|lane_set| lane_set.lanes()).map(str::to_owned).collect();
         lanes.retain(|lane| state.offsets.has_begun(lane, topic));
         lanes.extend(if skips_retries { self.owing_lanes(base) } else { Vec::new() });
         lanes.into_iter().collect()
@@ -172,7 +172,7 @@ impl OffsetResetter {
         let state = self.replica.state();
         let is_owing = |other: &&Arc<SubscriptionGroup>| {
             other.is_ended_lane()
-                && (state.lanes.family_of(&other.name).is_some()
+                && (state.lanes.lane_set_of(&other.name).is_some()
                     || topics_of(&self.replica, &other.name)
                         .iter()
                         .any(|topic| *topic != dlq_topic(&other.name)))
@@ -233,7 +233,7 @@ impl OffsetResetter {
         }
         self.reset_offsets(&lock, group, resets).await?;
         if may_skip && self.skips_retries(topic, target) {
-            let resets = Box::pin(self.retries.skip(&lock, Pair { group, topic: &topic.name })).await?;
+            let resets = Box::pin(self.retries.skip(&lock, GroupTopic { group, topic: &topic.name })).await?;
             self.reset_offsets(&lock, group, resets).await?;
         }
         Ok(new_offsets)
@@ -285,7 +285,8 @@ impl OffsetResetter {
     ) -> Result<(), Error> {
         let group = &queue.group;
         while !offsets.is_empty() {
-            let target = self.retries.queue_for(Pair { group, topic: popped_topic(group, &queue.topic) });
+            let target =
+                self.retries.queue_for(GroupTopic { group, topic: popped_topic(group, &queue.topic) });
             let choose = move |_: &Retries, _: &Replica, _: &RecordView<'_>| Choice::Copy(target.clone());
             let next = offsets.iter().copied().take(MESSAGES_PER_ENTRY_MAX).collect();
             let copies = Redelivery::prepare(&self.retries, queue, next, group, choose).await?;
@@ -372,7 +373,7 @@ impl OffsetResetter {
 
     /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. The destination also gets the
     /// deferred messages and the retries, because the offsets are beyond these unconsumed messages. A base group stands for its
-    /// family on both sides, so the copy has the lowest offset of its members.
+    /// lane set on both sides, so the copy has the lowest offset of its members.
     pub(crate) async fn copy_offsets(
         &self,
         source: &str,
@@ -388,10 +389,10 @@ impl OffsetResetter {
         let lock = leadership.lock_copies().await;
         let mut commits = state.offsets.of_group(source);
         commits.retain(|commit| is_copied(&commit.topic));
-        let family = state.lanes.family_of(source).filter(|family| family.base == source);
+        let lane_set = state.lanes.lane_set_of(source).filter(|lane_set| lane_set.base == source);
         let mut resets = Vec::new();
         for OffsetCommit { topic, queue_id, mut offset, .. } in commits {
-            for lane in family.iter().flat_map(|family| family.lanes()) {
+            for lane in lane_set.iter().flat_map(|lane_set| lane_set.lanes()) {
                 let own = state.offsets.get(lane, &topic, queue_id);
                 offset = offset
                     .min(own.or_else(|| self.queues.lane_start(lane, &topic, queue_id)).unwrap_or(offset));
@@ -400,7 +401,7 @@ impl OffsetResetter {
         }
         self.replica.wait_until_visible().await;
         let mut holders: BTreeSet<_> = self.owing_lanes(source).into_iter().collect();
-        holders.extend(family.iter().flat_map(|family| family.lanes()).map(str::to_owned));
+        holders.extend(lane_set.iter().flat_map(|lane_set| lane_set.lanes()).map(str::to_owned));
         holders.insert(source.to_owned());
         let mut deferred: Vec<_> = holders.iter().flat_map(|group| state.deferred.of_group(group)).collect();
         deferred.retain(|(queue, _)| is_copied(&queue.topic));
@@ -410,8 +411,8 @@ impl OffsetResetter {
         drop(lock);
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
-        let lanes = state.lanes.family_of(destination).filter(|_| source != destination);
-        for lane in lanes.iter().flat_map(|family| family.lanes()).collect::<Vec<_>>() {
+        let lanes = state.lanes.lane_set_of(destination).filter(|_| source != destination);
+        for lane in lanes.iter().flat_map(|lane_set| lane_set.lanes()).collect::<Vec<_>>() {
             let own =
                 resets.iter().map(|reset| OffsetCommit { group: lane.to_owned(), ..reset.clone() }).collect();
             self.reset_offsets(&leadership, lane, own).await?;

@@ -18,7 +18,7 @@ use crate::state::{GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule,
 
 /// A base group can have this many lanes that have not ended.
 const LANES_PER_BASE_MAX: usize = 64;
-/// A family keeps the rules of an ended lane until it has passed that lane's messages, and of at most this many lanes.
+/// A lane set keeps the rules of an ended lane until it has passed that lane's messages, and of at most this many lanes.
 const KEPT_LANES_MAX: usize = 16 * LANES_PER_BASE_MAX;
 /// A lane can have this many rules whose messages are not consumed yet, or are kept for resets.
 const LANE_RULES_MAX: usize = 8 * LANE_RULES_KEPT;
@@ -52,9 +52,9 @@ impl LaneChecks {
     ) -> Result<(), Error> {
         let state = self.replica.state();
         let name = &after.name;
-        let family = state.lanes.family_of(name);
+        let lane_set = state.lanes.lane_set_of(name);
         if (after.consume_message_orderly || after.lite().is_some())
-            && (family.is_some() || after.lane().is_some())
+            && (lane_set.is_some() || after.lane().is_some())
         {
             return refusal(format!(
                 "{name} cannot be orderly or consume lite topics, because it is a lane or has lanes"
@@ -84,7 +84,7 @@ impl LaneChecks {
             }
             Some(_)
                 if !lane.has_ended
-                    && family.is_some_and(|family| family.rule_count(name) >= LANE_RULES_MAX) =>
+                    && lane_set.is_some_and(|lane_set| lane_set.rule_count(name) >= LANE_RULES_MAX) =>
             {
                 return refusal(format!(
                     "cannot change the rule, because the lane {name} still has unconsumed messages from \
@@ -121,14 +121,14 @@ impl LaneChecks {
                  messages with the same key"
             ));
         }
-        let Some(family) = state.lanes.family_of(base) else { return Ok(()) };
-        if family.lanes().count() >= KEPT_LANES_MAX {
+        let Some(lane_set) = state.lanes.lane_set_of(base) else { return Ok(()) };
+        if lane_set.lanes().count() >= KEPT_LANES_MAX {
             return refusal(format!(
                 "cannot create the lane, because {base} has not caught up with the ends of its last {KEPT_LANES_MAX} \
                  lanes: let it and its lanes consume their backlog first"
             ));
         }
-        if family.running_lanes().count() >= LANES_PER_BASE_MAX {
+        if lane_set.running_lanes().count() >= LANES_PER_BASE_MAX {
             return refusal(format!(
                 "cannot create the lane, because {base} has {LANES_PER_BASE_MAX} lanes already: end one \
                  of them first"
@@ -148,9 +148,9 @@ impl LaneChecks {
         }
         let retries = retry_topic(group);
         let is_pulled = |topic: &str| self.readers.reads(Protocol::Pull, group, topic);
-        let mut without_retries = audience.parties.iter().filter(|party| party.get(&retries).is_none());
+        let mut without_retries = audience.variants.iter().filter(|variant| variant.get(&retries).is_none());
         if !is_ending
-            && (audience.is_broadcasting() || without_retries.any(|party| party.topics().any(is_pulled)))
+            && (audience.is_broadcasting() || without_retries.any(|variant| variant.topics().any(is_pulled)))
         {
             return refusal(format!(
                 "{group} has broadcasting or pull consumers. These consumers read no retries, so they \

@@ -9,7 +9,7 @@ use crate::clients::{ClientRegistry, Connection};
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{self, Backlog, LiteLag};
 use crate::queue::queues::QueueLookup;
-use crate::queue::retry_queues::Pair;
+use crate::queue::retry_queues::GroupTopic;
 use crate::replica::Replica;
 use crate::state::Topic;
 
@@ -90,7 +90,7 @@ impl<C: Connection> ConsumeProgress<C> {
         let is_ended_lane = self.replica.state().groups.get(group).is_some_and(|group| group.is_ended_lane());
         let subscribed = if is_ended_lane { Vec::new() } else { self.clients.subscribed_topics(group) };
         // A client may subscribe to the usual name of a pair's queue, although that is another group's.
-        names.extend(subscribed.into_iter().filter(|name| Pair::of_queue(group, name).is_none()));
+        names.extend(subscribed.into_iter().filter(|name| GroupTopic::of_queue(group, name).is_none()));
         names.extend(self.parent_of(group));
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }

@@ -1,10 +1,13 @@
 //! [`QueueKind`]: what a queue is for.
 
+use std::ops::Deref;
+use std::sync::Arc;
+
 use raftmq_message::child::is_light_queue;
 use raftmq_message::topic::{is_dead_letter_queue, is_retry_queue};
 
 use crate::queue::retry_names::is_retry_queue_of;
-use crate::state::{State, is_child};
+use crate::state::{State, Topic, is_child};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueKind {
@@ -20,6 +23,26 @@ pub enum QueueKind {
     LiteTopic,
     /// A child over the messages of any topics. It is queue 0 under its own name.
     LightQueue,
+}
+
+/// The topic or light queue that a request names. Its kind comes from the same look-up as its settings, so the two agree.
+pub struct ResolvedTopic {
+    pub settings: Arc<Topic>,
+    pub kind: QueueKind,
+}
+
+impl From<Arc<Topic>> for ResolvedTopic {
+    fn from(settings: Arc<Topic>) -> Self {
+        Self { kind: QueueKind::of_topic(&settings.name), settings }
+    }
+}
+
+impl Deref for ResolvedTopic {
+    type Target = Topic;
+
+    fn deref(&self) -> &Topic {
+        &self.settings
+    }
 }
 
 impl QueueKind {

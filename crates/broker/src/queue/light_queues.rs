@@ -16,7 +16,7 @@ use raftmq_store::{ChildQueue, NO_PARENT, Store};
 use crate::error::Error;
 use crate::names::check_group_name;
 use crate::queue::child_reader::ChildReader;
-use crate::queue::kind::QueueKind;
+use crate::queue::kind::{QueueKind, ResolvedTopic};
 use crate::replica::Replica;
 use crate::state::{CHILDREN_FEATURE_LEVEL, SubscriptionGroup, Topic, may_enter_children, perm};
 
@@ -52,11 +52,14 @@ impl Replica {
         name.len() <= LIGHT_QUEUE_NAME_LEN_MAX && self.group().feature_level() >= CHILDREN_FEATURE_LEVEL
     }
 
-    /// Returns the settings of the topic or light queue that a consumer names.
-    pub fn topic_or_light_queue(&self, name: &str) -> Result<Arc<Topic>, Error> {
-        self.state().topics.existing_topic(name).or_else(|missing| {
+    /// Returns the topic or light queue that a consumer names.
+    pub fn topic_or_light_queue(&self, name: &str) -> Result<ResolvedTopic, Error> {
+        self.state().topics.existing_topic(name).map(ResolvedTopic::from).or_else(|missing| {
             if self.is_light_queue(name) {
-                Ok(Arc::new(Topic::new(name, 1, perm::READ)))
+                Ok(ResolvedTopic {
+                    settings: Arc::new(Topic::new(name, 1, perm::READ)),
+                    kind: QueueKind::LightQueue,
+                })
             } else if is_light_queue(name) {
                 self.check_feature_level(CHILDREN_FEATURE_LEVEL, "a light queue").and(Err(missing))
             } else if reserved_part(name).is_some() {

@@ -34,4 +34,4 @@ pub mod retry_queues;
 pub(crate) mod sources;
 pub(crate) mod stale_offsets;
 
-pub use kind::QueueKind;
+pub use kind::{QueueKind, ResolvedTopic};

@@ -129,7 +129,7 @@ impl QueueLookup {
         if !is_lane || !state.topics.has(topic) || queue.kind().is_retries() {
             return None;
         }
-        let start = state.lanes.family_of(group).and_then(|family| family.start_of(group));
+        let start = state.lanes.lane_set_of(group).and_then(|lane_set| lane_set.start_of(group));
         let stored = queue.unexpired();
         Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
     }

@@ -15,19 +15,19 @@ const SPARE_MARK_LEN: usize = 9;
 
 /// A group and a topic that it pops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pair<'a> {
+pub struct GroupTopic<'a> {
     pub group: &'a str,
     pub topic: &'a str,
 }
 
 /// Returns true if a group's retries of either kind can be in the topic `name`.
 pub fn is_retry_queue_of(group: &str, name: &str) -> bool {
-    group_of_retry_topic(name) == Some(group) || Pair::of_queue(group, name).is_some()
+    group_of_retry_topic(name) == Some(group) || GroupTopic::of_queue(group, name).is_some()
 }
 
 /// Returns the topic whose pop retries a group has in `name`, and otherwise `name` itself.
 pub fn popped_topic<'a>(group: &'a str, name: &'a str) -> &'a str {
-    Pair::of_queue(group, name).map_or(name, |pair| pair.topic)
+    GroupTopic::of_queue(group, name).map_or(name, |pair| pair.topic)
 }
 
 /// Returns true for a dead letter that was resent into a lite topic or a light queue.
@@ -42,7 +42,7 @@ pub fn addressee<'a>(record: &RecordView<'a>) -> Option<&'a str> {
         return record.property(names::ORIGIN_GROUP);
     }
     let of_name = group_of_retry_topic(record.topic())?;
-    Some(Pair::of_retry(record).map_or(of_name, |pair| pair.group))
+    Some(GroupTopic::of_retry(record).map_or(of_name, |pair| pair.group))
 }
 
 /// Returns the text that stands for a group in spare names. It is no longer than a group's name may be.
@@ -55,11 +55,11 @@ pub(crate) fn may_be_spare_stem(stem: &str) -> bool {
 }
 
 /// Returns each way to read a name as that of a pair's queue. The group of such a pair may be a spare stem.
-pub(crate) fn possible_pairs(name: &str) -> impl Iterator<Item = Pair<'_>> {
-    pop_retry_origins(name).map(|(group, topic)| Pair { group, topic })
+pub(crate) fn possible_pairs(name: &str) -> impl Iterator<Item = GroupTopic<'_>> {
+    pop_retry_origins(name).map(|(group, topic)| GroupTopic { group, topic })
 }
 
-impl<'a> Pair<'a> {
+impl<'a> GroupTopic<'a> {
     /// Returns the pair of `group` whose queue can have this name.
     pub fn of_queue(group: &'a str, name: &'a str) -> Option<Self> {
         let is_own = |stem: &str| stem == group || may_be_spare_stem(stem) && stem == spare_stem(group);

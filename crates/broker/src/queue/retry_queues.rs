@@ -13,11 +13,12 @@ use raftmq_message::topic::group_of_retry_topic;
 use crate::queue::retry_names::may_be_spare_stem;
 use crate::queue::retry_names::possible_pairs;
 pub use crate::queue::retry_names::{
-    Pair, RESEND_QUEUE_ID, addressee, is_resent_into_child, is_retry_queue, is_retry_queue_of, popped_topic,
+    GroupTopic, RESEND_QUEUE_ID, addressee, is_resent_into_child, is_retry_queue, is_retry_queue_of,
+    popped_topic,
 };
 use crate::state::State;
 
-impl<'a> Pair<'a> {
+impl<'a> GroupTopic<'a> {
     /// Returns the queues that the pair owns. Pops read the first, and the leader empties a second into it.
     pub fn queues(self, state: &State) -> impl Iterator<Item = String> {
         let names = [self.spare_name(), self.usual_name()];
@@ -52,10 +53,10 @@ pub(crate) fn queues_for_priorities(state: &State, name: &str) -> Option<u32> {
 /// Returns the groups whose pairs own a queue.
 pub(crate) fn popping_owners(state: &State, name: &str) -> Vec<String> {
     let mut groups = Vec::new();
-    for Pair { group: stem, .. } in possible_pairs(name) {
+    for GroupTopic { group: stem, .. } in possible_pairs(name) {
         if may_be_spare_stem(stem) {
             groups = state.offsets.groups_with_offsets(name);
-            groups.retain(|group| Pair::of_queue(group, name).is_some());
+            groups.retain(|group| GroupTopic::of_queue(group, name).is_some());
             groups.sort_unstable();
             break;
         } else if state.offsets.get(stem, name, 0).is_some() {
@@ -106,7 +107,7 @@ pub fn require_topic<E>(
     } else if is_pulled || actions == Actions::of(&[Action::Pub]) {
         require(Need::topic(name, actions))?;
     }
-    let pairs = owners.iter().filter_map(|group| Pair::of_queue(group, name));
+    let pairs = owners.iter().filter_map(|group| GroupTopic::of_queue(group, name));
     pairs.flat_map(|pair| pair.needs(actions)).try_for_each(require)
 }
 
@@ -119,7 +120,7 @@ mod tests {
     use crate::state::{GroupCommand, PopCommand, SubscriptionGroup, Topic, TopicCommand};
 
     fn open(state: &State, group: &str, topic: &str) -> String {
-        let name = Pair { group, topic }.unshared_queue(state);
+        let name = GroupTopic { group, topic }.unshared_queue(state);
         state.topics.apply(TopicCommand::Put(Topic::new(&name, 1, 6))).unwrap();
         let start = PopCommand::Start { group: group.into(), topic: name.clone(), offsets: vec![(0, 0)] };
         state.pops.apply(start).unwrap();
@@ -155,8 +156,8 @@ mod tests {
     #[test]
     fn longest_names_have_a_valid_spare_name() {
         let pair =
-            Pair { group: &"_".repeat(CONSUMER_GROUP_LEN_MAX), topic: &"_".repeat(TOPIC_NAME_LEN_MAX) };
+            GroupTopic { group: &"_".repeat(CONSUMER_GROUP_LEN_MAX), topic: &"_".repeat(TOPIC_NAME_LEN_MAX) };
         assert_eq!(validate_topic(&pair.spare_name()), Ok(()));
-        assert_eq!(Pair::of_queue(pair.group, &pair.spare_name()), Some(pair));
+        assert_eq!(GroupTopic::of_queue(pair.group, &pair.spare_name()), Some(pair));
     }
 }

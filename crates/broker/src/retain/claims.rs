@@ -20,7 +20,7 @@ mod stored;
 pub(crate) use claim::{BacklogClaim, Claim};
 pub use claim::{CHILDREN_HOLD, PAUSED_HOLD, UNARCHIVED_HOLD};
 pub(crate) use rules::Rules;
-pub(crate) use stored::{DiskNeed, Reason, Stored, Stretch};
+pub(crate) use stored::{DiskNeed, LogRange, Reason, Stored};
 
 /// The fate of something that is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use crate::error::{Error, LimitReached, MetadataError, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::metadata::TopicRegistry;
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_queues::{Pair, is_retry_queue, is_retry_queue_of, is_shared};
+use crate::queue::retry_queues::{GroupTopic, is_retry_queue, is_retry_queue_of, is_shared};
 use crate::replica::Replica;
 use crate::retain::lane_deletion::check_deletion;
 use crate::retain::lite_cleaner::remove_children;
@@ -166,7 +166,7 @@ impl Deletions {
         let mut groups = state.offsets.groups();
         groups.sort_unstable();
         for group in &groups {
-            for name in (Pair { group, topic }).queues(state) {
+            for name in (GroupTopic { group, topic }).queues(state) {
                 self.discard_retries(lock, group, &name).await?;
             }
             tokio::task::consume_budget().await;
@@ -263,7 +263,7 @@ impl Deletions {
                 .with_command::<Offsets>(&OffsetCommand::ForgetGroup(name.to_owned()))?
                 .with_command::<Offsets>(&OffsetCommand::Commit(kept))?;
         }
-        if self.replica.state().lanes.family_of(name).is_some_and(|family| family.base == name) {
+        if self.replica.state().lanes.lane_set_of(name).is_some_and(|lane_set| lane_set.base == name) {
             change = change
                 .with_command::<Lanes>(&LaneCommand::Forget { base: name.to_owned(), before: u64::MAX })?;
         }

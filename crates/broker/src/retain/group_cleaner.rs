@@ -252,7 +252,7 @@ impl UnusedGroupSearch {
         let has_attributes = |topic: &String| {
             replica.state().topics.get(topic).is_some_and(|topic| !topic.attributes.is_empty())
         };
-        let has_lanes = replica.state().lanes.family_of(name).is_some();
+        let has_lanes = replica.state().lanes.lane_set_of(name).is_some();
         if *group != SubscriptionGroup::new(name)
             || has_lanes
             || own_topics(replica, name).iter().any(has_attributes)

@@ -16,12 +16,12 @@ pub(super) async fn check_deletion(
     name: &str,
 ) -> Result<(), Error> {
     let state: &State = retries.replica.state();
-    let family = state.lanes.family_of(name);
+    let lane_set = state.lanes.lane_set_of(name);
     let group = state.groups.get(name);
     let Some(lane) = group.as_ref().and_then(|group| group.lane()) else {
-        return match family
+        return match lane_set
             .as_ref()
-            .and_then(|family| family.lanes().find(|lane| family.end_of(lane).is_none()))
+            .and_then(|lane_set| lane_set.lanes().find(|lane| lane_set.end_of(lane).is_none()))
         {
             Some(lane) => Err(Error::ChangeRejected(format!(
                 "cannot delete the consumer group, because {name} has the lane {lane}: end that lane first"
@@ -60,7 +60,7 @@ pub(super) async fn check_deletion(
              deleted yet. To see the progress, run `raftmq group show {name}`"
         )));
     }
-    if state.groups.has(base) && family.is_some() {
+    if state.groups.has(base) && lane_set.is_some() {
         return Err(Error::ChangeRejected(format!(
             "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
              messages from before this lane's end: try again when they have caught up"

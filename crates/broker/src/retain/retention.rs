@@ -15,7 +15,7 @@
 //! | module | content |
 //! |---|---|
 //! | `pace` | the intervals of the scans and of the census |
-//! | `survey` | the inputs of one scan |
+//! | `inventory` | the inputs of one scan |
 //! | `scan`, `topics`, `archived` | find what expires: segments, topics in the log, and topics in the archive |
 //! | `checks` | the second look before each expiry |
 //! | `preview` | counts the messages that other settings would let expire |
@@ -30,13 +30,13 @@ mod carrier;
 mod census;
 mod checks;
 mod full_disks;
+mod inventory;
 mod needed_messages;
 mod neighbours;
 mod pace;
 mod pending;
 mod preview;
 mod scan;
-mod survey;
 mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,11 +69,11 @@ use archived::follow_expired_topics;
 use carrier::Carrier;
 use census::Census;
 use full_disks::{FullDisk, FullDisks, ScanTime, VoterDisks};
+use inventory::Inventory;
 use needed_messages::{count_archived_in_children, count_unconsumed};
 pub(crate) use pace::scan_interval;
 use pace::{census_step_bytes, grows_fast};
 use scan::{ExpiryDecision, ExpiryStep};
-use survey::Survey;
 
 pub use needed_messages::{RetentionHold, UnconsumedLoss};
 pub use neighbours::{DiskSample, Neighbours};
@@ -225,9 +225,9 @@ impl Retention {
         let rules = Rules::now(&self.replica, self.dynamic_config.current().retention.clone());
         let rules = rules.ok_or(NotServing::NotReady)?;
         let is_deletion_time = settings.is_deletion_hour(rules.time.now_ms());
-        let proposed = self.survey(Rules { settings, is_deletion_time, ..rules.clone() }, open);
-        let proposed = Survey { proposed_topic: topic, ..proposed };
-        preview::compare(&self.survey(rules, open), &proposed, topics).map_err(Error::from)
+        let proposed = self.inventory(Rules { settings, is_deletion_time, ..rules.clone() }, open);
+        let proposed = Inventory { proposed_topic: topic, ..proposed };
+        preview::compare(&self.inventory(rules, open), &proposed, topics).map_err(Error::from)
     }
 
     /// Scans periodically until the task is aborted.
@@ -306,9 +306,9 @@ impl Retention {
         let scan_time = ScanTime { term: leadership.term(), monotonic: self.clock.monotonic() };
         let forced_by =
             history.full_disks.update_full_disks(scan_time, &VoterDisks::of(&self.replica), &rules.settings);
-        let survey = Survey { forced_by, ..self.survey(rules, open) };
-        let mut mandate = Mandate { leadership, version, rules: survey.rules.clone() };
-        let in_log = survey.clone();
+        let inventory = Inventory { forced_by, ..self.inventory(rules, open) };
+        let mut mandate = Mandate { leadership, version, rules: inventory.rules.clone() };
+        let in_log = inventory.clone();
         let decided = self.threads.run(move || in_log.decide_expiry()).await;
         // Discard the result if the settings changed during the scan, because the new ones may keep more messages.
         if self.dynamic_config.version() != version {
@@ -335,7 +335,7 @@ impl Retention {
         history.is_moving = mandate.rules.has_archive && !decision.steps.is_empty()
             || decision.hold.as_ref().is_some_and(|hold| hold.by == UNARCHIVED_HOLD);
         Box::pin(self.apply_decision(&step, &mut mandate, decision, open)).await;
-        if let Err(error) = Box::pin(self.expire_archived(&mut mandate, survey)).await {
+        if let Err(error) = Box::pin(self.expire_archived(&mut mandate, inventory)).await {
             step.fail(error);
         }
     }
@@ -368,14 +368,14 @@ impl Retention {
     }
 
     /// Collects the inputs of a scan that no disk forces.
-    fn survey(&self, mut rules: Rules, open: &OpenTransactions) -> Survey {
+    fn inventory(&self, mut rules: Rules, open: &OpenTransactions) -> Inventory {
         let group = self.replica.group();
         // The disk also counts as full if writes are refused for lack of space. Files of other programs can cause that
         // before usage reaches `disk_used`.
         let is_full = group.disks().iter().any(|disk| disk.used >= rules.settings.disk_used)
             || group.check_disk_space().is_err();
         rules.is_deletion_time |= is_full;
-        Survey {
+        Inventory {
             replica: self.replica.clone(),
             rules,
             transactions: open.clone(),
@@ -502,12 +502,12 @@ impl Retention {
         self.forget_recalls(&mandate.leadership, recalled).await
     }
 
-    async fn expire_archived(&self, mandate: &mut Mandate, survey: Survey) -> Result<(), Error> {
+    async fn expire_archived(&self, mandate: &mut Mandate, inventory: Inventory) -> Result<(), Error> {
         let catalog = self.replica.archive().catalog();
         if !catalog.is_in_use() && catalog.deleted_topics().is_empty() {
             return Ok(());
         }
-        let decide = move |_: &Replica| survey.decide_archived();
+        let decide = move |_: &Replica| inventory.decide_archived();
         let mut expiry = self.replica.read(decide.clone()).await?;
         if let Some(cutoff_ms) =
             expiry.rescues_end_ms.filter(|_| self.dynamic_config.version() == mandate.version)

@@ -1,8 +1,8 @@
 //! The table of [`Barrier`]s, which keep the order of each key while the queues of a topic change.
 //!
 //! A producer chooses the queue of a key from the number of queues, so a change sends most keys to other queues. A barrier
-//! sorts the messages of the topic into three [`Era`]s by their positions in the log. An orderly consumer gets a message
-//! only after its consumer group has consumed all earlier eras, on all broker groups.
+//! sorts the messages of the topic into three [`RoutePhase`]s by their positions in the log. An orderly consumer gets a message
+//! only after its consumer group has consumed all earlier phases, on all broker groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub(crate) const NEVER: u64 = u64::MAX;
 
 /// The routes with which the producers of a message may have chosen its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Era {
+pub enum RoutePhase {
     Old,
     /// Some producers have the old route, and some have the new one.
     Mixed,
@@ -36,7 +36,7 @@ pub enum Stage {
     Switched,
     /// All producers have the new routes. The gRPC sends of the message groups that move wait for the next stage.
     Renewed,
-    /// The last send of the mixed era is in the log.
+    /// The last send of the mixed phase is in the log.
     Closed,
 }
 
@@ -49,7 +49,7 @@ pub struct Reshaping {
     /// The number of queues to which producers send on this broker group, before the change and after it.
     pub before: u32,
     pub after: u32,
-    /// True if queue 0 takes all sends of the mixed era, which keeps their order whichever route a producer has.
+    /// True if queue 0 takes all sends of the mixed phase, which keeps their order whichever route a producer has.
     pub funnels: bool,
     /// The other broker groups that have the topic.
     pub peers: Vec<String>,
@@ -65,13 +65,13 @@ pub struct Barrier {
     prepared_at: u64,
     switched_at: u64,
     closed_at: u64,
-    /// The latest era that each reader may consume. A reader that may consume all eras is left out.
-    pub held: BTreeMap<String, Era>,
+    /// The latest phase that each reader may consume. A reader that may consume all phases is left out.
+    pub held: BTreeMap<String, RoutePhase>,
 }
 
 impl Barrier {
-    /// Returns the physical offset at which an era ends in a queue.
-    pub(crate) fn end_of(&self, era: Era, queue_id: u32) -> u64 {
+    /// Returns the physical offset at which a phase ends in a queue.
+    pub(crate) fn end_of(&self, phase: RoutePhase, queue_id: u32) -> u64 {
         let Reshaping { before, after, funnels, .. } = self.reshaping;
         // A lite topic can move to another broker group, but it never moves within one.
         let queue_id = if is_child(queue_id) { 0 } else { queue_id };
@@ -84,10 +84,10 @@ impl Barrier {
         } else {
             [self.prepared_at, self.closed_at]
         };
-        match era {
-            Era::Old => old,
-            Era::Mixed => mixed,
-            Era::New => NEVER,
+        match phase {
+            RoutePhase::Old => old,
+            RoutePhase::Mixed => mixed,
+            RoutePhase::New => NEVER,
         }
     }
 
@@ -101,11 +101,11 @@ impl Barrier {
         }
     }
 
-    fn release(&mut self, readers: Vec<(String, Era)>) {
-        for (reader, era) in readers {
-            self.held.entry(reader).and_modify(|allowed| *allowed = era.max(*allowed));
+    fn release(&mut self, readers: Vec<(String, RoutePhase)>) {
+        for (reader, phase) in readers {
+            self.held.entry(reader).and_modify(|allowed| *allowed = phase.max(*allowed));
         }
-        self.held.retain(|_, allowed| *allowed < Era::New);
+        self.held.retain(|_, allowed| *allowed < RoutePhase::New);
     }
 
     fn has_ended(&self) -> bool {
@@ -126,11 +126,11 @@ pub enum BarrierCommand {
         stage: Stage,
         log_end: u64,
     },
-    /// Lets consumer groups consume up to these eras.
+    /// Lets consumer groups consume up to these phases.
     Release {
         id: u64,
         topic: String,
-        readers: Vec<(String, Era)>,
+        readers: Vec<(String, RoutePhase)>,
     },
 }
 
@@ -198,7 +198,11 @@ impl Table for Barriers {
                 let barriers = by_topic.entry(reshaping.topic.clone()).or_default();
                 if barriers.iter().all(|barrier| barrier.reshaping.id != reshaping.id) {
                     barriers.push(Arc::new(Barrier {
-                        held: reshaping.readers.iter().map(|reader| (reader.clone(), Era::Old)).collect(),
+                        held: reshaping
+                            .readers
+                            .iter()
+                            .map(|reader| (reader.clone(), RoutePhase::Old))
+                            .collect(),
                         reshaping,
                         stage: Stage::Prepared,
                         prepared_at: log_end,
@@ -259,9 +263,9 @@ mod tests {
         barriers.apply(BarrierCommand::Advance { id: 1, stage, log_end }).unwrap();
     }
 
-    fn release(barriers: &Barriers, era: Era) {
+    fn release(barriers: &Barriers, phase: RoutePhase) {
         barriers
-            .apply(BarrierCommand::Release { id: 1, topic: "T".into(), readers: vec![("G".into(), era)] })
+            .apply(BarrierCommand::Release { id: 1, topic: "T".into(), readers: vec![("G".into(), phase)] })
             .unwrap();
     }
 
@@ -270,32 +274,38 @@ mod tests {
     }
 
     #[test]
-    fn queue_zero_takes_the_mixed_era_of_a_funnel() {
+    fn queue_zero_takes_the_mixed_phase_of_a_funnel() {
         let barriers = prepared(2, 3, true);
         advance(&barriers, Stage::Switched, 200);
         assert!(barriers.funnels("T") && !barriers.funnels("other"));
         assert_eq!(held_from(&barriers), [100, 200, 200]);
-        release(&barriers, Era::Mixed);
+        release(&barriers, RoutePhase::Mixed);
         advance(&barriers, Stage::Renewed, 300);
         assert!(!barriers.funnels("T"));
         assert_eq!(held_from(&barriers), [NEVER, 200, 200]);
         advance(&barriers, Stage::Closed, 400);
         advance(&barriers, Stage::Closed, 500);
-        release(&barriers, Era::Old);
+        release(&barriers, RoutePhase::Old);
         assert_eq!(held_from(&barriers), [400, 200, 200]);
         assert_eq!(barriers.held_from("new", "T", 0), NEVER);
-        release(&barriers, Era::New);
+        release(&barriers, RoutePhase::New);
         assert!(!barriers.has_image());
     }
 
     #[test]
-    fn added_queue_has_only_the_new_era_and_a_removed_queue_only_the_old_one() {
+    fn added_queue_has_only_the_new_phase_and_a_removed_queue_only_the_old_one() {
         for (before, after, expected) in [(1, 2, 100), (2, 1, 400)] {
             let barriers = prepared(before, after, false);
             advance(&barriers, Stage::Closed, 400);
             let barrier = barriers.get("T", 1).unwrap();
-            assert_eq!([Era::Old, Era::Mixed].map(|era| barrier.end_of(era, 0)), [100, 400]);
-            assert_eq!([Era::Old, Era::Mixed].map(|era| barrier.end_of(era, 1)), [expected; 2]);
+            assert_eq!(
+                [RoutePhase::Old, RoutePhase::Mixed].map(|phase| barrier.end_of(phase, 0)),
+                [100, 400]
+            );
+            assert_eq!(
+                [RoutePhase::Old, RoutePhase::Mixed].map(|phase| barrier.end_of(phase, 1)),
+                [expected; 2]
+            );
         }
     }
 }

@@ -83,7 +83,7 @@ impl Groups {
         self.get(name).is_some_and(|group| group.lane().is_some())
     }
 
-    /// Returns all lanes of a base group, even those that its family has forgotten.
+    /// Returns all lanes of a base group, even those that its lane set has forgotten.
     pub(crate) fn lanes_of(&self, base: &str) -> Vec<Arc<SubscriptionGroup>> {
         let mut lanes = self.all();
         lanes.retain(|group| group.lane().is_some_and(|lane| lane.base == base));

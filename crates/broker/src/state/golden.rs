@@ -318,7 +318,7 @@ fn changes() -> Vec<(&'static str, Change)> {
             change::<Barriers>(BarrierCommand::Release {
                 id: 1,
                 topic: "t".into(),
-                readers: vec![("g".into(), Era::Mixed)],
+                readers: vec![("g".into(), RoutePhase::Mixed)],
             }),
         ),
         ("handover ended", change::<Handover>(HandoverCommand::End)),

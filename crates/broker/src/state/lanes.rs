@@ -1,6 +1,6 @@
 //! The table of the rules of lanes, each with the position in the log from which it applies. A base group and its lanes are a
-//! *family*. The rules decide for each message which one consumer group of the family owns it, and the answer never changes
-//! while a consumer group of the family has yet to pass that message.
+//! *lane set*. The rules decide for each message which one consumer group of the lane set owns it, and the answer never changes
+//! while a consumer group of the lane set has yet to pass that message.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use serde::{Deserialize, Serialize};
 use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
 use super::lane_rule::LaneRule;
 
-/// A lane keeps this many rules although its family has passed their messages, so that a reset finds the same owners.
+/// A lane keeps this many rules although its lane set has passed their messages, so that a reset finds the same owners.
 pub(crate) const LANE_RULES_KEPT: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LaneCommand {
     /// Gives a lane a rule from the position of this command on. `None` ends the lane.
     SetRule { base: String, lane: String, rule: Option<String> },
-    /// Says that the whole family has passed the messages before a physical offset. The lanes that had ended there are
+    /// Says that the whole lane set has passed the messages before a physical offset. The lanes that had ended there are
     /// removed, and so are the oldest rules of the others.
     Forget { base: String, before: u64 },
 }
@@ -48,13 +48,13 @@ impl LaneEpoch {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Family {
+pub struct LaneSet {
     pub base: String,
     /// The epochs of each lane, oldest first. The first lane by name whose rule matches a message owns it.
     lanes: BTreeMap<String, Vec<LaneEpoch>>,
 }
 
-impl Family {
+impl LaneSet {
     pub fn lanes(&self) -> impl Iterator<Item = &str> {
         self.lanes.keys().map(String::as_str)
     }
@@ -99,7 +99,7 @@ impl Family {
         owner.map_or(&self.base, |(lane, _)| lane)
     }
 
-    /// Returns true if the family is owed a message because the filter of this member matches it. An expression may fence off
+    /// Returns true if the lane set is owed a message because the filter of this member matches it. An expression may fence off
     /// a test environment, so the filter of its lane counts only for the messages that it selects.
     pub(crate) fn counts_filter_of(&self, member: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
         let Some(epochs) = self.lanes.get(member) else { return true };
@@ -136,7 +136,7 @@ fn end_of(epochs: &[LaneEpoch]) -> Option<u64> {
     epochs.last().filter(|last| last.text.is_none()).map(|last| last.from)
 }
 
-/// Returns the number of a lane's oldest epochs that are not needed once its family has passed a physical offset.
+/// Returns the number of a lane's oldest epochs that are not needed once its lane set has passed a physical offset.
 fn forgotten_count(epochs: &[LaneEpoch], before: u64) -> usize {
     if end_of(epochs).is_some_and(|end| end <= before) {
         return epochs.len();
@@ -147,8 +147,8 @@ fn forgotten_count(epochs: &[LaneEpoch], before: u64) -> usize {
 
 #[derive(Debug, Default)]
 pub struct Lanes {
-    /// Each family under the name of its base group, and under those of its lanes.
-    families: RwLock<HashMap<String, Arc<Family>>>,
+    /// Each lane set under the name of its base group, and under those of its lanes.
+    lane_sets: RwLock<HashMap<String, Arc<LaneSet>>>,
     /// Changes with every command, and is 0 until the first one.
     version: AtomicU64,
 }
@@ -159,35 +159,35 @@ impl Lanes {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Returns the family of a base group or of a lane. An ended lane leaves its family once nothing is owed to it.
-    pub(crate) fn family_of(&self, group: &str) -> Option<Arc<Family>> {
-        if self.version() == 0 { None } else { self.families.read().get(group).cloned() }
+    /// Returns the lane set of a base group or of a lane. An ended lane leaves its lane set once nothing is owed to it.
+    pub(crate) fn lane_set_of(&self, group: &str) -> Option<Arc<LaneSet>> {
+        if self.version() == 0 { None } else { self.lane_sets.read().get(group).cloned() }
     }
 
-    /// Returns all families, sorted by their base groups.
-    pub fn all(&self) -> Vec<Arc<Family>> {
-        let families = self.families.read();
-        let of_bases = families.iter().filter(|(name, family)| **name == family.base);
-        let mut all: Vec<_> = of_bases.map(|(_, family)| family.clone()).collect();
+    /// Returns all lane sets, sorted by their base groups.
+    pub fn all(&self) -> Vec<Arc<LaneSet>> {
+        let lane_sets = self.lane_sets.read();
+        let of_bases = lane_sets.iter().filter(|(name, lane_set)| **name == lane_set.base);
+        let mut all: Vec<_> = of_bases.map(|(_, lane_set)| lane_set.clone()).collect();
         all.sort_by(|one, other| one.base.cmp(&other.base));
         all
     }
 
-    fn change_family(&self, base: &str, change: impl FnOnce(&mut BTreeMap<String, Vec<LaneEpoch>>)) {
-        let mut families = self.families.write();
-        let mut lanes = families.remove(base).map(|old| old.lanes.clone()).unwrap_or_default();
-        lanes.keys().for_each(|lane| drop(families.remove(lane)));
+    fn change_lane_set(&self, base: &str, change: impl FnOnce(&mut BTreeMap<String, Vec<LaneEpoch>>)) {
+        let mut lane_sets = self.lane_sets.write();
+        let mut lanes = lane_sets.remove(base).map(|old| old.lanes.clone()).unwrap_or_default();
+        lanes.keys().for_each(|lane| drop(lane_sets.remove(lane)));
         change(&mut lanes);
         lanes.retain(|_, epochs| !epochs.is_empty());
-        insert(&mut families, Family { base: base.to_owned(), lanes });
+        insert(&mut lane_sets, LaneSet { base: base.to_owned(), lanes });
         self.version.fetch_add(1, Ordering::AcqRel);
     }
 }
 
-fn insert(families: &mut HashMap<String, Arc<Family>>, family: Family) {
-    let family = Arc::new(family);
-    for name in family.lanes().chain(family.lanes().next().map(|_| family.base.as_str())) {
-        families.insert(name.to_owned(), family.clone());
+fn insert(lane_sets: &mut HashMap<String, Arc<LaneSet>>, lane_set: LaneSet) {
+    let lane_set = Arc::new(lane_set);
+    for name in lane_set.lanes().chain(lane_set.lanes().next().map(|_| lane_set.base.as_str())) {
+        lane_sets.insert(name.to_owned(), lane_set.clone());
     }
 }
 
@@ -197,7 +197,7 @@ impl Table for Lanes {
     const IMAGE_VERSION: u8 = 1;
     type Command = LaneCommand;
     type Outcome = ();
-    type Image = Vec<Family>;
+    type Image = Vec<LaneSet>;
 
     fn level(_: &LaneCommand) -> FeatureLevel {
         DEPLOYMENT_FEATURE_LEVEL
@@ -209,14 +209,14 @@ impl Table for Lanes {
 
     fn apply_at(&self, command: LaneCommand, physical_offset: u64) -> Result<(), StoreError> {
         match command {
-            LaneCommand::SetRule { base, lane, rule } => self.change_family(&base, |lanes| {
+            LaneCommand::SetRule { base, lane, rule } => self.change_lane_set(&base, |lanes| {
                 let epochs = lanes.entry(lane).or_default();
                 let present = epochs.last().and_then(|last| last.text.as_ref());
                 if present != rule.as_ref() && end_of(epochs).is_none() {
                     epochs.push(LaneEpoch::new(physical_offset, rule));
                 }
             }),
-            LaneCommand::Forget { base, before } => self.change_family(&base, |lanes| {
+            LaneCommand::Forget { base, before } => self.change_lane_set(&base, |lanes| {
                 lanes.values_mut().for_each(|epochs| drop(epochs.drain(..forgotten_count(epochs, before))));
             }),
         }
@@ -224,25 +224,25 @@ impl Table for Lanes {
     }
 
     fn has_image(&self) -> bool {
-        !self.families.read().is_empty()
+        !self.lane_sets.read().is_empty()
     }
 
-    fn capture_image(&self) -> impl FnOnce() -> Vec<Family> + Send + Sync + 'static {
+    fn capture_image(&self) -> impl FnOnce() -> Vec<LaneSet> + Send + Sync + 'static {
         let all = self.all();
         move || all.into_iter().map(Arc::unwrap_or_clone).collect()
     }
 
-    fn restore(&self, image: Vec<Family>) -> Result<(), StoreError> {
-        let mut families = self.families.write();
-        if families.is_empty() && image.is_empty() {
+    fn restore(&self, image: Vec<LaneSet>) -> Result<(), StoreError> {
+        let mut lane_sets = self.lane_sets.write();
+        if lane_sets.is_empty() && image.is_empty() {
             return Ok(());
         }
-        families.clear();
-        for mut family in image {
-            for epoch in family.lanes.values_mut().flatten() {
+        lane_sets.clear();
+        for mut lane_set in image {
+            for epoch in lane_set.lanes.values_mut().flatten() {
                 *epoch = LaneEpoch::new(epoch.from, epoch.text.take());
             }
-            insert(&mut families, family);
+            insert(&mut lane_sets, lane_set);
         }
         self.version.fetch_add(1, Ordering::AcqRel);
         Ok(())

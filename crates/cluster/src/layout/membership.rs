@@ -100,9 +100,9 @@ impl Layout {
             let known = self.groups.get(broker);
             // A retired broker group returns only if an operator has restored it, which gives it another id.
             let is_new = known.is_none_or(|group| group.is_retired && group.id != membership.group_id);
-            if is_new && (*broker == self.home || self.has_nodes_of(membership)) {
+            if is_new && (*broker == self.first_group || self.has_nodes_of(membership)) {
                 let generation = known.map_or(0, |retired| retired.generation + 1);
-                let slot = self.free_slot(broker).filter(|_| *broker != self.home);
+                let slot = self.free_slot(broker).filter(|_| *broker != self.first_group);
                 self.groups
                     .insert(broker.clone(), GroupRecord { generation, slot, ..GroupRecord::default() });
             }
@@ -121,8 +121,8 @@ impl Layout {
         }
         for (broker, group) in self.live_groups().filter(|(_, group)| !group.nodes.is_empty()) {
             let learners = self.missing_learners(broker, group).into_iter();
-            let learners =
-                learners.map(|node| tr!("layout-finding-learner-missing", node, home = self.home, broker));
+            let learners = learners
+                .map(|node| tr!("layout-finding-learner-missing", node, home = self.first_group, broker));
             let voters = (group.former_voter_count > 0).then(|| {
                 let voters = counted(group.voter_count as u64, "voter");
                 tr!(

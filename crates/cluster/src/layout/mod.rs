@@ -21,7 +21,7 @@ mod tests;
 pub(crate) use job::{Aim, Elsewhere, Job, JobReport, Phase, Reshape, Topics};
 pub use membership::Membership;
 pub(crate) use membership::{Memberships, Seat};
+pub(crate) use plan::{ClusterState, no_leader};
 pub use plan::{Intention, is_plain_name};
-pub(crate) use plan::{Survey, no_leader};
 pub(crate) use progress::{Action, Memory};
 pub use record::{GroupRecord, Layout, NodeRecord, PORT_STRIDE, VIP_PORT_DISTANCE};

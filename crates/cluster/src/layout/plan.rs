@@ -38,7 +38,7 @@ pub enum Intention {
 
 /// The state of the cluster, from which a plan is made.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Survey {
+pub(crate) struct ClusterState {
     pub(crate) layout: Layout,
     pub(crate) memberships: Memberships,
     /// The nodes of the layout that answer.
@@ -84,7 +84,7 @@ fn refused(reason: impl ToString) -> Problem {
     ProblemKind::Refused.with(reason)
 }
 
-impl Survey {
+impl ClusterState {
     /// A new broker group gets the generation `now_ms`.
     pub(crate) fn plan(&self, intention: &Intention, now_ms: u64) -> Result<Plan, Problem> {
         if let Some(change) = self.layout.running_change() {
@@ -94,7 +94,8 @@ impl Survey {
                 change.title
             )));
         }
-        let mut planner = Planner { survey: self, layout: self.layout.clone(), balance: self.balance() };
+        let mut planner =
+            Planner { cluster_state: self, layout: self.layout.clone(), balance: self.balance() };
         let lacks_archive = |node| tr!("layout-note-node-without-archive", node);
         let mut notes: Vec<_> = self.nodes_without_archive().into_iter().map(lacks_archive).collect();
         let mut last_tasks = Vec::new();
@@ -142,15 +143,20 @@ impl Survey {
         Ok(Plan { layout: planner.layout, tasks, notes, title })
     }
 
-    /// Returns the nodes that lack an archive although the home has one. They could not read old messages.
+    /// Returns the nodes that lack an archive although the first broker group has one. They could not read old messages.
     fn nodes_without_archive(&self) -> BTreeSet<u64> {
         let nodes = self.layout.nodes.iter().filter(|(_, record)| !record.has_archive && self.has_archive());
         nodes.map(|(node, _)| *node).collect()
     }
 
     fn has_archive(&self) -> bool {
-        let mut of_home = self.layout.groups.get(&self.layout.home).into_iter().flat_map(|home| &home.nodes);
-        of_home.any(|node| self.layout.nodes.get(node).is_some_and(|record| record.has_archive))
+        let mut of_first_group = self
+            .layout
+            .groups
+            .get(&self.layout.first_group)
+            .into_iter()
+            .flat_map(|first_group| &first_group.nodes);
+        of_first_group.any(|node| self.layout.nodes.get(node).is_some_and(|record| record.has_archive))
     }
 
     fn nodes_with_port(&self, broker: &str, slot: Option<u16>) -> BTreeSet<u64> {
@@ -195,7 +201,7 @@ pub(crate) fn no_leader(broker: &str) -> Problem {
 }
 
 struct Planner<'a> {
-    survey: &'a Survey,
+    cluster_state: &'a ClusterState,
     layout: Layout,
     balance: Balance,
 }
@@ -220,12 +226,12 @@ impl Planner<'_> {
                 "the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas"
             )));
         }
-        if self.balance.groups.contains_key(broker) || self.survey.listed.contains(broker) {
+        if self.balance.groups.contains_key(broker) || self.cluster_state.listed.contains(broker) {
             return Err(ProblemKind::Exists.with(format!(
                 "cannot add the broker group, because the name {broker} is in use: choose another name"
             )));
         }
-        if self.layout.groups.contains_key(broker) && self.survey.has_archive() {
+        if self.layout.groups.contains_key(broker) && self.cluster_state.has_archive() {
             return Err(ProblemKind::Exists.with(format!(
                 "cannot add the broker group, because a retired broker group had the name {broker}, and \
                  the archive may still hold its messages under that name: choose another name"
@@ -240,7 +246,7 @@ impl Planner<'_> {
                 ))
             })?),
         };
-        let allowed = self.survey.nodes_with_port(broker, slot);
+        let allowed = self.cluster_state.nodes_with_port(broker, slot);
         let nodes = BTreeSet::new();
         self.balance
             .groups
@@ -267,7 +273,9 @@ impl Planner<'_> {
                 quoted(broker)
             )));
         }
-        if broker == self.layout.home || self.layout.nodes.values().any(|node| node.first_group == broker) {
+        if broker == self.layout.first_group
+            || self.layout.nodes.values().any(|node| node.first_group == broker)
+        {
             return Err(refused(format!(
                 "cannot retire this broker group, because {broker} keeps the layout and the users of \
                      the cluster: retire another broker group"
@@ -283,7 +291,7 @@ impl Planner<'_> {
                 "the number of replicas is out of range: choose from 1 to {REPLICAS_MAX} replicas"
             )));
         }
-        for broker in self.survey.memberships.keys() {
+        for broker in self.cluster_state.memberships.keys() {
             while self.balance.groups.get(broker).is_some_and(|group| group.nodes.len() < replicas as usize) {
                 self.balance.add_replica(broker).ok_or_else(|| {
                     refused(format!(
@@ -300,12 +308,12 @@ impl Planner<'_> {
     fn rebalance(&mut self, notes: &mut Vec<String>) -> Vec<Task> {
         let mut tasks = Vec::new();
         for (broker, group) in self.layout.live_groups() {
-            let Some(membership) = self.survey.memberships.get(broker) else { continue };
+            let Some(membership) = self.cluster_state.memberships.get(broker) else { continue };
             // A restored log still has the orders that once added nodes. Each would become a surplus voter at its return.
             let (joining, absent): (Vec<_>, Vec<_>) = membership
                 .awaited_voters()
                 .filter(|_| group.former_voter_count > 0)
-                .partition(|node| self.survey.up.contains(node));
+                .partition(|node| self.cluster_state.up.contains(node));
             let withdraw = |node| Task::OfGroup(broker.clone(), GroupTask::Remove { node, successor: None });
             tasks.extend(absent.into_iter().map(withdraw));
             let planned =
@@ -317,7 +325,7 @@ impl Planner<'_> {
                     former_voter_count = group.former_voter_count
                 ));
             }
-            let learners = &self.layout.missing_learners(broker, group) & &self.survey.up;
+            let learners = &self.layout.missing_learners(broker, group) & &self.cluster_state.up;
             tasks.extend(
                 learners
                     .into_iter()
@@ -340,7 +348,7 @@ impl Planner<'_> {
         self.balance.available.remove(&node);
         let mut tasks = Vec::new();
         for broker in brokers {
-            if !self.survey.memberships.contains_key(&broker) {
+            if !self.cluster_state.memberships.contains_key(&broker) {
                 return Err(no_leader(&broker));
             }
             if !self.balance.groups.get_mut(&broker).is_some_and(|group| group.nodes.remove(&node)) {
@@ -368,7 +376,7 @@ impl Planner<'_> {
         self.balance.spread_leaders(&able);
         let mut tasks = Vec::new();
         for (broker, replicas) in &self.balance.groups {
-            let of_group = match self.survey.memberships.get(broker) {
+            let of_group = match self.cluster_state.memberships.get(broker) {
                 _ if replicas.before.is_empty() && !replicas.nodes.is_empty() => {
                     self.founding(broker, replicas)
                 }
@@ -400,7 +408,7 @@ impl Planner<'_> {
 
     fn founding(&self, broker: &str, replicas: &Replicas) -> Vec<GroupTask> {
         let standby = self.layout.groups.get(broker).map(|group| self.layout.missing_learners(broker, group));
-        let standby = &standby.unwrap_or_default() & &self.survey.up;
+        let standby = &standby.unwrap_or_default() & &self.cluster_state.up;
         let mut tasks = vec![GroupTask::Found { nodes: replicas.nodes.clone() }, GroupTask::Inherit];
         tasks.extend(replicas.leader.map(|node| GroupTask::Lead { node }));
         tasks.extend(standby.into_iter().map(|node| GroupTask::Add { node, votes: false }));

@@ -1,4 +1,4 @@
-//! The stored layout. It is one JSON text in the log of one broker group, its *home*, and every node keeps a copy.
+//! The stored layout. It is one JSON text in the log of the first broker group, and every node keeps a copy.
 //!
 //! Each broker group alone decides who its members are. The layout says on which nodes a member has to run, and it
 //! follows the broker groups while no change is running.
@@ -22,9 +22,11 @@ pub const VIP_PORT_DISTANCE: u16 = 2;
 pub struct Layout {
     /// The time of the last change, in ms. A change after a restore is therefore newer than the nodes' copies.
     pub revision: u64,
-    pub home: String,
-    /// The Raft group's id of `home`. A restore or a recovery changes that id.
-    pub home_id: String,
+    #[serde(rename = "home")]
+    pub first_group: String,
+    /// The Raft group's id of `first_group`. A restore or a recovery changes that id.
+    #[serde(rename = "home_id")]
+    pub first_group_id: String,
     pub nodes: BTreeMap<u64, NodeRecord>,
     /// The nodes that were decommissioned.
     pub former_nodes: BTreeMap<u64, NodeRecord>,
@@ -82,7 +84,7 @@ impl NodeRecord {
 pub struct GroupRecord {
     /// A broker group that gets the name of a retired one has a higher generation.
     pub generation: u64,
-    /// The index of the broker group's port in each node's range of ports. The home has none.
+    /// The index of the broker group's port in each node's range of ports. The first broker group has none.
     pub slot: Option<u16>,
     /// The nodes that have to run a member.
     pub nodes: BTreeSet<u64>,
@@ -168,7 +170,7 @@ pub(crate) enum GroupTask {
     Found {
         nodes: BTreeSet<u64>,
     },
-    /// Copies the settings and the consumer groups of the home.
+    /// Copies the settings and the consumer groups of the first broker group.
     Inherit,
     Add {
         node: u64,
@@ -237,7 +239,7 @@ impl Layout {
             .any(|task| matches!(task, Task::OfGroup(name, GroupTask::Found { .. }) if name == broker))
     }
 
-    /// Returns true until a new broker group has the definitions of the home.
+    /// Returns true until a new broker group has the definitions of the first broker group.
     pub(crate) fn is_inheriting(&self, broker: &str) -> bool {
         self.unfinished_tasks()
             .any(|task| matches!(task, Task::OfGroup(name, GroupTask::Inherit) if name == broker))
@@ -266,16 +268,16 @@ impl Layout {
         expected.map(|(name, _)| name)
     }
 
-    /// Returns the broker groups besides the home that have their first definitions.
+    /// Returns the broker groups besides the first broker group that have their first definitions.
     pub fn followers(&self) -> BTreeSet<String> {
-        let follows = |name: &&String| **name != self.home && !self.is_inheriting(name);
+        let follows = |name: &&String| **name != self.first_group && !self.is_inheriting(name);
         self.expected_groups().filter(follows).cloned().collect()
     }
 
-    /// Returns the nodes that are learners of the home, as those of a second site are. They get a learner of every
+    /// Returns the nodes that are learners of the first broker group, as those of a second site are. They get a learner of every
     /// broker group, and never a voter.
     pub(super) fn standby_nodes(&self) -> BTreeSet<u64> {
-        self.groups.get(&self.home).map(|home| home.learners.clone()).unwrap_or_default()
+        self.groups.get(&self.first_group).map(|first_group| first_group.learners.clone()).unwrap_or_default()
     }
 
     /// Returns the standby nodes that could have a learner of this broker group, and have none.
@@ -297,19 +299,19 @@ impl Layout {
         })
     }
 
-    /// Returns the layout as it holds for the home with this id. A restored home has the layout of other nodes, which may
+    /// Returns the layout as it holds for the first broker group with this id. A restored first broker group has the layout of other nodes, which may
     /// still be running. Its members must not register at the name servers of those nodes, so it keeps only the names
     /// and ports of the broker groups, and the nodes that were decommissioned.
-    pub fn for_home(self, home_id: &str) -> Self {
-        if self.home_id == home_id {
+    pub fn for_first_group(self, first_group_id: &str) -> Self {
+        if self.first_group_id == first_group_id {
             return self;
         }
         Self {
             revision: self.revision,
-            home: self.home,
+            first_group: self.first_group,
             former_nodes: self.former_nodes,
             follows_settings: self.follows_settings,
-            home_id: home_id.to_owned(),
+            first_group_id: first_group_id.to_owned(),
             groups: self.groups.into_iter().map(|(name, group)| (name, group.without_nodes())).collect(),
             ..Self::default()
         }

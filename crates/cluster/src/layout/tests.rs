@@ -9,7 +9,7 @@ use raftmq_raft::DesiredRole;
 use super::record::{GroupTask, Task};
 use super::*;
 
-const HOME: &str = "broker-0";
+const FIRST_GROUP: &str = "broker-0";
 
 struct Cluster {
     layout: Layout,
@@ -39,8 +39,8 @@ fn founded(nodes: &BTreeSet<u64>) -> Membership {
 impl Cluster {
     /// Returns three nodes with one broker group. Node N is in the zone N modulo `zones`.
     fn new(zones: u64) -> Self {
-        let layout = Layout { home: HOME.into(), ..Layout::default() };
-        let groups = [(HOME.to_owned(), founded(&[1, 2, 3].into()))].into();
+        let layout = Layout { first_group: FIRST_GROUP.into(), ..Layout::default() };
+        let groups = [(FIRST_GROUP.to_owned(), founded(&[1, 2, 3].into()))].into();
         let mut cluster =
             Self { layout, groups, down: [].into(), random: 1, faults: 0, clock: 0, voters_min: 3 };
         (1..=3).for_each(|node| cluster.join(node, zones));
@@ -51,8 +51,8 @@ impl Cluster {
         let record = NodeRecord {
             raft: seat(node, true).raft,
             zone: node.checked_rem(zones).map(|zone| format!("zone-{zone}")),
-            first_group: HOME.into(),
-            fixed_ports: [(HOME.into(), 10_911)].into(),
+            first_group: FIRST_GROUP.into(),
+            fixed_ports: [(FIRST_GROUP.into(), 10_911)].into(),
             port_range: Some((11_000, 12_000)),
             can_lead: true,
             drain_seconds: 3,
@@ -75,9 +75,13 @@ impl Cluster {
         self.clock += 1;
         self.layout.follow(&self.groups);
         let up = self.layout.nodes.keys().filter(|node| !self.down.contains(node)).copied().collect();
-        let survey =
-            Survey { layout: self.layout.clone(), memberships: self.groups.clone(), up, listed: [].into() };
-        let plan = survey.plan(&intention, self.clock).map_err(|problem| problem.kind)?;
+        let cluster_state = ClusterState {
+            layout: self.layout.clone(),
+            memberships: self.groups.clone(),
+            up,
+            listed: [].into(),
+        };
+        let plan = cluster_state.plan(&intention, self.clock).map_err(|problem| problem.kind)?;
         let tasks = plan.tasks.clone();
         self.layout = plan.begin(self.clock);
         Ok(tasks)
@@ -285,10 +289,10 @@ fn impossible_changes_are_refused() {
         (named("../b", 3), ProblemKind::Invalid),
         (named("b", 0), ProblemKind::Invalid),
         (named("b", 4), ProblemKind::Refused),
-        (named(HOME, 3), ProblemKind::Exists),
+        (named(FIRST_GROUP, 3), ProblemKind::Exists),
         (Intention::Decommission { node: 1, may_lose_replicas: false }, ProblemKind::Refused),
         (Intention::Decommission { node: 9, may_lose_replicas: false }, ProblemKind::NotFound),
-        (Intention::RetireBroker(HOME.into()), ProblemKind::Refused),
+        (Intention::RetireBroker(FIRST_GROUP.into()), ProblemKind::Refused),
         (Intention::RetireBroker("b".into()), ProblemKind::NotFound),
     ] {
         assert_eq!(cluster.begin(intention.clone()), Err(kind), "{intention:?}");
@@ -302,12 +306,12 @@ fn impossible_changes_are_refused() {
 }
 
 #[test]
-fn learner_of_the_home_gets_a_learner_of_each_new_broker_group_and_no_voter() {
+fn learner_of_the_first_group_gets_a_learner_of_each_new_broker_group_and_no_voter() {
     let mut cluster = Cluster::new(0);
     cluster.join(4, 0);
-    let home = cluster.groups.get_mut(HOME).unwrap();
-    home.seats.insert(4, seat(4, false));
-    home.desired_roles.insert(4, DesiredRole::Learner);
+    let first_group = cluster.groups.get_mut(FIRST_GROUP).unwrap();
+    first_group.seats.insert(4, seat(4, false));
+    first_group.desired_roles.insert(4, DesiredRole::Learner);
     cluster.add_brokers(1..3);
     cluster.run(Intention::Rebalance { replicas_min: 0 });
     assert!(cluster.groups.values().all(|group| group.seats.get(&4).is_some_and(|seat| !seat.votes)));
@@ -320,9 +324,9 @@ fn learner_of_the_home_gets_a_learner_of_each_new_broker_group_and_no_voter() {
 fn rebalance_gives_back_what_a_restore_or_an_absent_learner_has_left_out() {
     let mut cluster = Cluster::new(0);
     cluster.join(4, 0);
-    let home = cluster.groups.get_mut(HOME).unwrap();
-    home.seats.insert(4, seat(4, false));
-    home.desired_roles.insert(4, DesiredRole::Learner);
+    let first_group = cluster.groups.get_mut(FIRST_GROUP).unwrap();
+    first_group.seats.insert(4, seat(4, false));
+    first_group.desired_roles.insert(4, DesiredRole::Learner);
     cluster.down.insert(4);
     cluster.add_brokers(1..2);
     cluster.down.clear();
@@ -405,10 +409,10 @@ fn broker_group_from_the_settings_keeps_its_port_and_new_ones_avoid_it() {
 }
 
 #[test]
-fn restored_home_knows_no_node_of_its_original() {
+fn restored_first_group_knows_no_node_of_its_original() {
     let mut cluster = Cluster::new(0);
     cluster.add_brokers(1..2);
-    let restored = cluster.layout.clone().for_home("another id");
+    let restored = cluster.layout.clone().for_first_group("another id");
     assert!(restored.nodes.is_empty() && restored.groups.values().all(|group| group.nodes.is_empty()));
     assert_eq!(restored.groups["broker-1"].slot, cluster.layout.groups["broker-1"].slot);
 }
@@ -429,9 +433,9 @@ fn rebalance_after_a_restore_withdraws_the_orders_for_absent_nodes() {
     cluster.layout.follow(&cluster.groups);
     let desired_roles = [(4, DesiredRole::Voter)].into();
     let restored = Membership { group_id: "restored".into(), desired_roles, ..founded(&[1].into()) };
-    cluster.groups.insert(HOME.into(), restored);
+    cluster.groups.insert(FIRST_GROUP.into(), restored);
     cluster.down.insert(4);
     cluster.voters_min = 1;
     cluster.run(Intention::Rebalance { replicas_min: 0 });
-    assert_eq!(cluster.groups[HOME].wanted_nodes(), [1, 2, 3].into());
+    assert_eq!(cluster.groups[FIRST_GROUP].wanted_nodes(), [1, 2, 3].into());
 }

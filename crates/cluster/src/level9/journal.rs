@@ -1,5 +1,5 @@
-//! Makes the home the one authority for the users, settings, topics and consumer groups of a cluster. A change for the whole
-//! cluster goes to the home first, which enters it in its journal. The leader of the home later repeats the entries on each
+//! Makes the first broker group the one authority for the users, settings, topics and consumer groups of a cluster. A change for the whole
+//! cluster goes to the first broker group first, which enters it in its journal. The leader of the first broker group later repeats the entries on each
 //! broker group that has missed them.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::journal_entry::entry_for;
 use super::missed_users::{MissedUsers, UserLag};
 use crate::brokers::{Brokers, Directory, RemoteMember};
-use crate::call::{Call, HomeOutcome, JournalStep, Order};
+use crate::call::{Call, FirstGroupOutcome, JournalStep, Order};
 use crate::cluster_groups::ClusterGroups;
 use crate::fan_out::FanOut;
 use crate::member::Member;
@@ -25,8 +25,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const ROUNDS_PER_CHECK: u64 = 5;
 /// One broker group that is far behind holds up the others for this long at most.
 const REPEATING_TIME_MAX: Duration = Duration::from_secs(2);
-/// The logins of a broker group that returns wait this long for an answer of the home.
-pub(super) const HOME_PATIENCE: Duration = Duration::from_secs(1);
+/// The logins of a broker group that returns wait this long for an answer of the first broker group.
+pub(super) const FIRST_GROUP_PATIENCE: Duration = Duration::from_secs(1);
 
 impl ClusterGroups {
     /// Returns `None` if there is only one broker group.
@@ -34,7 +34,7 @@ impl ClusterGroups {
         Some(Self::of(&brokers.node)).filter(|cluster_groups| cluster_groups.has_others)
     }
 
-    /// Without a layout, broker groups on other nodes may have another home, and then no journal is used.
+    /// Without a layout, broker groups on other nodes may have another first broker group, and then no journal is used.
     fn decides_for(&self, brokers: &Brokers, listed: &[&str]) -> bool {
         let follows = |name: &&str| brokers.running(name).is_some_and(|member| member.can_follow_journal());
         self.is_scaled || listed.iter().all(follows)
@@ -74,35 +74,38 @@ async fn act_on_listed(fan_out: &FanOut<'_>, request: &Request) -> Result<Vec<(S
     let is_recorded = entry_for(request, Vec::new(), &*brokers.node.settings).is_some();
     let cluster_groups = ClusterGroups::of_several(brokers)
         .filter(|cluster_groups| is_recorded && cluster_groups.decides_for(brokers, &listed));
-    let Some(ClusterGroups { home, followers, is_scaled, .. }) = cluster_groups else {
+    let Some(ClusterGroups { first_group, followers, is_scaled, .. }) = cluster_groups else {
         return fan_out.execute(None, plain).await;
     };
     let names = listed.iter().map(|name| (*name).to_owned()).collect();
-    let change_at_home = Call::ChangeAtHome { request: Box::new(request.clone()), brokers: names };
-    let HomeOutcome { result, step, followers: of_home } =
-        match brokers.call(directory, &home, &change_at_home).await {
-            Ok(home_outcome) => home_outcome,
-            Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
-                return Err(problem.kind.with(format!(
-                    "{problem}. The outcome of your change is not known yet. The change will be applied \
+    let change_at_first_group =
+        Call::ChangeAtFirstGroup { request: Box::new(request.clone()), brokers: names };
+    let FirstGroupOutcome { result, step, followers: of_first_group } = match brokers
+        .call(directory, &first_group, &change_at_first_group)
+        .await
+    {
+        Ok(first_group_outcome) => first_group_outcome,
+        Err(problem) if problem.kind == ProblemKind::OutcomeUnknown => {
+            return Err(problem.kind.with(format!(
+                "{problem}. The outcome of your change is not known yet. The change will be applied \
                  either to all broker groups or to none of them"
-                )));
-            }
-            Err(problem) if is_scaled => {
-                return Err(problem.kind.with(format!(
-                "{problem}. Changes for the whole cluster are possible only while the broker group {home} \
+            )));
+        }
+        Err(problem) if is_scaled => {
+            return Err(problem.kind.with(format!(
+                "{problem}. Changes for the whole cluster are possible only while the broker group {first_group} \
                  has a leader. To change only one broker group now, select that broker group with \
                  --broker"
             )));
-            }
-            Err(_) => return fan_out.execute(None, plain).await,
-        };
-    let followers = of_home.unwrap_or(followers);
+        }
+        Err(_) => return fan_out.execute(None, plain).await,
+    };
+    let followers = of_first_group.unwrap_or(followers);
     if step.is_none() && result.as_ref().is_err_and(|problem| problem.kind != ProblemKind::Exists) {
-        return fan_out.combine(&plain, vec![(&home, result)]);
+        return fan_out.combine(&plain, vec![(&first_group, result)]);
     }
     let execute = async |name: &str| match step.filter(|_| followers.contains(name)) {
-        _ if name == home => result.clone(),
+        _ if name == first_group => result.clone(),
         Some(step) => {
             let follow = Call::Follow { step, order: Order::Now(Box::new(request.clone())) };
             brokers.execute(directory, name, &follow).await
@@ -127,23 +130,26 @@ pub async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
     let layout = brokers.node.layout();
     let is_listed = layout.is_some_and(|layout| layout.live_groups().any(|(name, _)| name == broker));
     let cluster_groups = ClusterGroups::of_several(brokers).filter(|cluster_groups| {
-        cluster_groups.followers.contains(broker) || is_listed && cluster_groups.home != broker
+        cluster_groups.followers.contains(broker) || is_listed && cluster_groups.first_group != broker
     });
     let member = brokers.running(broker).filter(|member| member.can_follow_journal());
     let Some((cluster_groups, member)) = cluster_groups.zip(member) else { return UserLag::Unconcerned };
     let after = member.state().journal.followed();
     let directory = brokers.directory(false).await;
     let query = Call::UserChanges { after, needs_leader: true };
-    match timeout(HOME_PATIENCE, brokers.call::<MissedUsers>(&directory, &cluster_groups.home, &query)).await
+    match timeout(
+        FIRST_GROUP_PATIENCE,
+        brokers.call::<MissedUsers>(&directory, &cluster_groups.first_group, &query),
+    )
+    .await
     {
         Ok(Ok(missed)) if missed.is_empty() => UserLag::UpToDate,
         Ok(Ok(missed)) => UserLag::Behind(missed),
-        // The leader of the home runs an earlier release, which has no journal.
+        // The leader of the first broker group runs an earlier release, which has no journal.
         Ok(Err(problem)) if problem.kind == ProblemKind::Refused => UserLag::UpToDate,
         _ => {
-            let of_home = ask_members_of_home(brokers, &directory, &cluster_groups, after);
-            let (missed, revisions) =
-                tokio::join!(biased; of_home, followed_revisions(brokers, &directory, &cluster_groups));
+            let of_first_group = ask_members_of_first_group(brokers, &directory, &cluster_groups, after);
+            let (missed, revisions) = tokio::join!(biased; of_first_group, followed_revisions(brokers, &directory, &cluster_groups));
             let revision = revisions.into_iter().fold(missed.revision, u64::max);
             if revision > after {
                 UserLag::Behind(MissedUsers { revision, ..missed })
@@ -154,21 +160,22 @@ pub async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
     }
 }
 
-/// Returns the changes of users that any broker group with a leader has missed. The members of the home tell them, and so
+/// Returns the changes of users that any broker group with a leader has missed. The members of the first broker group tell them, and so
 /// does what this node has `remembered`.
 pub async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>) -> MissedUsers {
     let Some(mut cluster_groups) = ClusterGroups::of_several(brokers) else { return MissedUsers::default() };
     // This node's copy of the layout may be from the time when its broker group was still being added.
     let running = brokers.all_running().into_iter();
-    let following = running
-        .filter(|member| member.state().journal.followed() > 0 && member.name() != cluster_groups.home);
+    let following = running.filter(|member| {
+        member.state().journal.followed() > 0 && member.name() != cluster_groups.first_group
+    });
     cluster_groups.followers.extend(following.map(|member| member.name().to_owned()));
-    // Only a slow name server may list the members of the home.
+    // Only a slow name server may list the members of the first broker group.
     let directory = brokers.latest_directory().await;
     let revisions = followed_revisions(brokers, &directory, &cluster_groups).await;
     let lowest = revisions.iter().copied().min();
     let mut missed =
-        ask_members_of_home(brokers, &directory, &cluster_groups, lowest.unwrap_or(u64::MAX)).await;
+        ask_members_of_first_group(brokers, &directory, &cluster_groups, lowest.unwrap_or(u64::MAX)).await;
     missed.revision = revisions.into_iter().fold(missed.revision, u64::max);
     for known in remembered.into_iter().filter(|known| known.concerns(lowest.unwrap_or(0))) {
         missed.absorb(known);
@@ -176,23 +183,24 @@ pub async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>
     missed
 }
 
-/// Asks each member of the home for the changes of users after a revision. The home needs no leader for that.
-async fn ask_members_of_home(
+/// Asks each member of the first broker group for the changes of users after a revision. The first broker group needs no leader for that.
+async fn ask_members_of_first_group(
     brokers: &Brokers,
     directory: &Directory,
     cluster_groups: &ClusterGroups,
     after: u64,
 ) -> MissedUsers {
     let query = Call::UserChanges { after, needs_leader: false };
-    let addresses = directory.addresses.get(&cluster_groups.home).into_iter().flatten();
+    let addresses = directory.addresses.get(&cluster_groups.first_group).into_iter().flatten();
     let remote = addresses.map(|address| RemoteMember { address: address.clone(), in_own_group: None });
     let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, &query)).collect();
-    if let Some(own) = brokers.running(&cluster_groups.home) {
+    if let Some(own) = brokers.running(&cluster_groups.first_group) {
         members.push(Box::pin(async move { Ok(own.execute(query).await) }));
     }
-    let answers = join_all(members.into_iter().map(|answer| timeout(HOME_PATIENCE, answer))).await;
+    let answers = join_all(members.into_iter().map(|answer| timeout(FIRST_GROUP_PATIENCE, answer))).await;
     let results = answers.into_iter().flatten().flatten().flat_map(|answer| answer.result);
-    let mut missed = MissedUsers { home: cluster_groups.home.clone(), ..MissedUsers::default() };
+    let mut missed =
+        MissedUsers { first_group: cluster_groups.first_group.clone(), ..MissedUsers::default() };
     results.flat_map(serde_json::from_value).for_each(|known| missed.absorb(known));
     missed
 }
@@ -203,12 +211,13 @@ async fn followed_revisions(
     directory: &Directory,
     cluster_groups: &ClusterGroups,
 ) -> Vec<u64> {
-    let ask = |name| timeout(HOME_PATIENCE, brokers.call::<Option<u64>>(directory, name, &Call::Followed));
+    let ask =
+        |name| timeout(FIRST_GROUP_PATIENCE, brokers.call::<Option<u64>>(directory, name, &Call::Followed));
     let answers = join_all(cluster_groups.followers.iter().map(String::as_str).map(ask)).await;
     answers.into_iter().flatten().flatten().flatten().collect()
 }
 
-/// The leader of the home keeps this state between rounds, so that it asks only the broker groups that are behind.
+/// The leader of the first broker group keeps this state between rounds, so that it asks only the broker groups that are behind.
 #[derive(Default)]
 struct Progress {
     rounds: u64,
@@ -218,14 +227,14 @@ struct Progress {
     followed: BTreeMap<String, u64>,
 }
 
-/// Runs until the future is dropped. It has nothing to do unless this node leads the home of several broker groups.
+/// Runs until the future is dropped. It has nothing to do unless this node leads the first broker group of several broker groups.
 pub(crate) async fn repeat_missed_changes(brokers: &Brokers) {
     let mut progress = Progress::default();
     loop {
         let cluster_groups = ClusterGroups::of_several(brokers);
         let leader = cluster_groups
             .as_ref()
-            .and_then(|cluster_groups| brokers.running(&cluster_groups.home))
+            .and_then(|cluster_groups| brokers.running(&cluster_groups.first_group))
             .filter(|member| member.is_leader());
         match cluster_groups.zip(leader) {
             Some((cluster_groups, leader)) => {
@@ -300,7 +309,7 @@ async fn repeat_on(
             return Some(previous.max(end));
         };
         let step = JournalStep { previous, revision: entry.revision };
-        let order = Order::Late { home: leader.name().to_owned(), entry: Box::new((*entry).clone()) };
+        let order = Order::Late { first_group: leader.name().to_owned(), entry: Box::new((*entry).clone()) };
         match brokers
             .call::<Value>(directory, broker, &Call::Follow { step, order })
             .await

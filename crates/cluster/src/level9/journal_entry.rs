@@ -23,7 +23,7 @@ pub struct RecordedChange {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum Content {
-    /// These users have to become equal to those of the home.
+    /// These users have to become equal to those of the first broker group.
     Users(ChangedUsers),
     Operation(Box<Request>),
 }
@@ -32,9 +32,9 @@ pub enum Content {
 pub enum ChangedUsers {
     /// One user, who may have been deleted.
     One(String),
-    /// The users that the home has.
+    /// The users that the first broker group has.
     Imported,
-    /// The users that the home has, and no others.
+    /// The users that the first broker group has, and no others.
     All,
 }
 

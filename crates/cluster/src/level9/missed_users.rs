@@ -8,21 +8,21 @@ use serde::{Deserialize, Serialize};
 /// Says whether a broker group has made all changes of users that the journal of its cluster has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserLag {
-    /// The broker group is the home, or it follows no journal at the moment.
+    /// The broker group is the first broker group, or it follows no journal at the moment.
     Unconcerned,
     UpToDate,
     Behind(MissedUsers),
-    /// The home has no leader that answers, and no other member knows of a missed change.
+    /// The first broker group has no leader that answers, and no other member knows of a missed change.
     Unknown,
 }
 
 /// The answer to the question which changes of users a member has missed before its start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MissedUsersAnswer {
-    /// The cluster has no broker group that could serve while the home is down.
+    /// The cluster has no broker group that could serve while the first broker group is down.
     Unneeded,
     Given(MissedUsers),
-    /// No witness answers.
+    /// No up-to-date member answers.
     Missing,
 }
 
@@ -30,7 +30,8 @@ pub enum MissedUsersAnswer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct MissedUsers {
     /// The broker group that keeps the journal, and whose users are right.
-    pub home: String,
+    #[serde(rename = "home")]
+    pub first_group: String,
     /// A broker group that has reached this revision of the journal has all these changes.
     pub revision: u64,
     pub names: BTreeSet<String>,

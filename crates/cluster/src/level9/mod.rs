@@ -5,18 +5,18 @@
 //! | module | content |
 //! |---|---|
 //! | `journal`, `journal_entry` | records the changes for all broker groups, and repeats those that one has missed |
-//! | `witnesses`, `missed_users` | finds out which changes of users a member has missed |
+//! | `confirmations`, `missed_users` | finds out which changes of users a member has missed |
 //! | `upgrade` | ends the journal |
 
+mod confirmations;
 mod journal;
 mod journal_entry;
 mod missed_users;
 mod upgrade;
-mod witnesses;
 
+pub use confirmations::ask_for_missed_users;
 pub(crate) use journal::{act_everywhere, repeat_missed_changes};
 pub use journal::{missed_by_any_group, user_lag};
 pub use journal_entry::{ChangedUsers, Content, RecordedChange, SETTING_SUBJECT, entry_for};
 pub use missed_users::{MissedUsers, MissedUsersAnswer, UserLag};
 pub(crate) use upgrade::{end_journal, finish_upgrade};
-pub use witnesses::hear_witnesses;

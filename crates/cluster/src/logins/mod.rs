@@ -8,5 +8,5 @@
 mod peer_records;
 mod rule;
 
-pub use peer_records::{Hearing, PeerUserRecords, is_home, needs_witness};
+pub use peer_records::{Hearing, PeerUserRecords, is_first_group, needs_confirmation};
 pub use rule::{Knowledge, Logins, Standing};

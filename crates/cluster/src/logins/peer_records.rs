@@ -13,21 +13,21 @@ use crate::cluster_groups::ClusterGroups;
 use crate::reconciler::exchange::{Page, Peers, concerns_logins};
 use crate::records::{View, roster};
 
-/// Returns true if a member that was away needs a witness.
-pub fn needs_witness(brokers: &Brokers) -> bool {
-    ClusterGroups::of(&brokers.node).can_outlive_home()
+/// Returns true if a member that was away needs a confirmation of its users.
+pub fn needs_confirmation(brokers: &Brokers) -> bool {
+    ClusterGroups::of(&brokers.node).can_outlive_first_group()
 }
 
-pub fn is_home(brokers: &Brokers, broker: &str) -> bool {
-    ClusterGroups::of(&brokers.node).home == broker
+pub fn is_first_group(brokers: &Brokers, broker: &str) -> bool {
+    ClusterGroups::of(&brokers.node).first_group == broker
 }
 
 /// Says who has answered one round of questions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Hearing {
-    /// The leader of the home is a witness for all. So is a member that has heard one since it was last away, for its own
-    /// broker group and, if it leads another one, for the home.
-    pub has_witness: bool,
+    /// The leader of the first broker group can confirm the users of all. So can a member that has got such a confirmation since it was last away, for its own
+    /// broker group and, if it leads another one, for the first broker group.
+    pub is_confirmed: bool,
     pub has_all_leaders: bool,
 }
 
@@ -61,8 +61,8 @@ impl PeerUserRecords {
 
     /// Returns true if the cluster is known to use records instead of the journal.
     pub fn is_upgraded(&self, brokers: &Brokers) -> bool {
-        let home = ClusterGroups::of(&brokers.node).home;
-        let is_upgraded = |set: &RecordSet| roster::is_upgraded(set, &home);
+        let first_group = ClusterGroups::of(&brokers.node).first_group;
+        let is_upgraded = |set: &RecordSet| roster::is_upgraded(set, &first_group);
         is_upgraded(&self.set) || brokers.all_running().iter().any(|own| own.records(is_upgraded))
     }
 
@@ -76,9 +76,10 @@ impl PeerUserRecords {
                 *self = fresh;
             }
         }
-        if !hearing.has_witness && broker != peers.cluster_groups.home && needs_witness(brokers) {
+        if !hearing.is_confirmed && broker != peers.cluster_groups.first_group && needs_confirmation(brokers)
+        {
             let pages = peers.fetch_from_members(broker, self.query(broker, 0)).await;
-            hearing.has_witness = pages.iter().any(|page| page.is_of_witness && !page.has_more);
+            hearing.is_confirmed = pages.iter().any(|page| page.confirms_users && !page.has_more);
             pages.into_iter().for_each(|page| self.absorb(broker, page));
         }
         hearing
@@ -101,21 +102,22 @@ impl PeerUserRecords {
                 if page.has_more {
                     asked.push(name);
                 } else if page.is_of_leader {
-                    leaders.insert(name, page.is_of_witness);
+                    leaders.insert(name, page.confirms_users);
                 }
                 self.absorb(name, page);
             }
         }
-        let home = peers.cluster_groups.home.as_str();
-        let is_witness_for_home =
-            |(name, is_witness): (&&str, &bool)| *is_witness && peers.cluster_groups.contains(name);
+        let first_group = peers.cluster_groups.first_group.as_str();
+        let confirms_first_group = |(name, has_confirmed_users): (&&str, &bool)| {
+            *has_confirmed_users && peers.cluster_groups.contains(name)
+        };
         // A backup knows no broker group that was added after it, so the first member has to wait for their registrations.
         let is_restored =
             peers.brokers.all_running().iter().any(|own| own.restored_ms().is_some() && !own.is_copy());
-        let knows_all = !is_restored || leaders.values().any(|is_witness| *is_witness);
+        let knows_all = !is_restored || leaders.values().any(|has_confirmed_users| *has_confirmed_users);
         Hearing {
-            has_witness: leaders.contains_key(home)
-                || broker == home && leaders.iter().any(is_witness_for_home),
+            is_confirmed: leaders.contains_key(first_group)
+                || broker == first_group && leaders.iter().any(confirms_first_group),
             has_all_leaders: knows_all
                 && peers.expected(&self.set).iter().all(|name| leaders.contains_key(name.as_str())),
         }

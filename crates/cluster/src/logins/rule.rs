@@ -30,8 +30,8 @@ pub struct Knowledge<'a> {
     /// The users that could log in until now. They have the version 0 after a start.
     pub last_known: Arc<Directory>,
     pub records: &'a RecordSet,
-    /// True if the member was away, and nobody has told it since what the home knows.
-    pub lacks_witness: bool,
+    /// True if the member was away, and nobody has told it since what the first broker group knows.
+    pub lacks_confirmation: bool,
     pub has_heard_all_leaders: bool,
     /// True once the node has looked for leaders for some seconds since its start.
     pub has_searched: bool,
@@ -46,7 +46,7 @@ pub enum Logins {
 
 impl Knowledge<'_> {
     pub fn decide(&self, key: &AclKey) -> Logins {
-        if self.lacks_witness {
+        if self.lacks_confirmation {
             return Logins::Only(Directory::default());
         }
         let confirmed = |users: &Directory| View::new(self.records, self.broker).confirmed(users, key);
@@ -127,7 +127,7 @@ mod tests {
             leaders: BTreeMap::new(),
             last_known: Arc::default(),
             records,
-            lacks_witness: false,
+            lacks_confirmation: false,
             has_heard_all_leaders: false,
             has_searched: true,
         }
@@ -175,7 +175,7 @@ mod tests {
             };
             assert_eq!(accepted(&known), plain, "row {row}");
             assert_eq!(accepted(&Knowledge { records: &removal, ..known.clone() }), after, "row {row}");
-            assert_eq!(accepted(&Knowledge { lacks_witness: true, ..known }), "", "row {row}");
+            assert_eq!(accepted(&Knowledge { lacks_confirmation: true, ..known }), "", "row {row}");
         }
     }
 

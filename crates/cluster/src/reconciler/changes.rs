@@ -59,8 +59,9 @@ pub async fn act_everywhere(
     let plain = Call::of(request.clone());
     let listed = directory.select(None)?;
     let cluster_groups = ClusterGroups::of(&brokers.node);
-    let own =
-        brokers.running(&cluster_groups.home).filter(|_| listed.len() == 1 && !cluster_groups.has_others);
+    let own = brokers
+        .running(&cluster_groups.first_group)
+        .filter(|_| listed.len() == 1 && !cluster_groups.has_others);
     let is_alone = own.is_some_and(|own| !own.knows_others());
     if !changes_users(request) && (is_alone || Values::of_any(request, 0, &*brokers.node.settings).is_none())
     {
@@ -106,20 +107,20 @@ pub async fn act_everywhere(
     fan_out.combine_with_late(&plain, results, &late)
 }
 
-/// The home is the writer. While it has no leader, another broker group takes a revocation, or any change of a cluster that
+/// The first broker group is the writer. While it has no leader, another broker group takes a revocation, or any change of a cluster that
 /// was never scaled. Returns `None` while the cluster uses the journal.
 async fn find_writer(
     fan_out: &FanOut<'_>,
     cluster_groups: &ClusterGroups,
     request: &Request,
 ) -> Result<Option<(String, Recorded)>, Problem> {
-    let home = cluster_groups.home.as_str();
-    let needs_home = cluster_groups.can_outlive_home();
+    let first_group = cluster_groups.first_group.as_str();
+    let needs_first_group = cluster_groups.can_outlive_first_group();
     let others = fan_out.directory.select(None)?.into_iter();
-    let others = others.filter(|name| *name != home && (!needs_home || is_revocation(request)));
+    let others = others.filter(|name| *name != first_group && (!needs_first_group || is_revocation(request)));
     let namesakes = judging_alone(fan_out, request).await;
     let mut failures = Vec::new();
-    for writer in Vec::from_iter([home].into_iter().chain(others)) {
+    for writer in Vec::from_iter([first_group].into_iter().chain(others)) {
         let listed = fan_out.directory.addresses.keys().cloned().collect();
         let call = Call::Record {
             request: Box::new(request.clone()),
@@ -138,9 +139,9 @@ async fn find_writer(
         }
     }
     let failures = failures.join("; ");
-    Err(ProblemKind::Unavailable.with(match needs_home {
+    Err(ProblemKind::Unavailable.with(match needs_first_group {
         true => format!(
-            "{failures}. Changes for the whole cluster are possible only while the broker group {home} has a leader. \
+            "{failures}. Changes for the whole cluster are possible only while the broker group {first_group} has a leader. \
              To change only one broker group now, select that broker group with --broker"
         ),
         false => failures,
@@ -165,7 +166,7 @@ pub async fn forget_separate_group(
     if !retire.preview {
         let records = vec![roster::service(broker, own.recorder().next_version(), false)];
         let news = Call::Reconcile { writer: own.name().to_owned(), records };
-        brokers.call::<Value>(directory, &peers.cluster_groups.home, &news).await?;
+        brokers.call::<Value>(directory, &peers.cluster_groups.first_group, &news).await?;
     }
     Ok(Some(LayoutPlan {
         message: if retire.preview {
@@ -180,14 +181,14 @@ pub async fn forget_separate_group(
     }))
 }
 
-/// Names the broker groups that have missed changes, as the leader of the home sees them.
+/// Names the broker groups that have missed changes, as the leader of the first broker group sees them.
 pub async fn behind_findings(fan_out: &FanOut<'_>, with_leader: &[&str]) -> Result<Vec<Finding>, Problem> {
     let cluster_groups = ClusterGroups::of(&fan_out.brokers.node);
-    if !cluster_groups.has_others || !with_leader.contains(&cluster_groups.home.as_str()) {
+    if !cluster_groups.has_others || !with_leader.contains(&cluster_groups.first_group.as_str()) {
         return Ok(Vec::new());
     }
     let behind: Vec<String> =
-        fan_out.brokers.call(&fan_out.directory, &cluster_groups.home, &Call::Behind).await?;
+        fan_out.brokers.call(&fan_out.directory, &cluster_groups.first_group, &Call::Behind).await?;
     let finding = |broker: String| {
         let text = tr!("layout-finding-changes-missed", broker);
         let remedy = tr!("layout-finding-changes-missed-remedy");

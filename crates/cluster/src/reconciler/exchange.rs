@@ -30,7 +30,8 @@ pub(crate) struct Page {
     pub(crate) next: Cursor,
     pub(crate) has_more: bool,
     pub(crate) is_of_leader: bool,
-    pub(crate) is_of_witness: bool,
+    #[serde(rename = "is_of_witness")]
+    pub(crate) confirms_users: bool,
     /// The broker group has applied all its records up to this version.
     pub(crate) applied_version: u64,
 }
@@ -46,7 +47,7 @@ pub fn page_of(member: &Member, query: &RecordQuery) -> Result<SignedPage, Probl
     let group_id = group_id.ok_or_else(|| ProblemKind::Unavailable.with("there is no leader"))?;
     // A restored broker group numbers its records anew.
     let after = if query.after.group_id == group_id { query.after.number } else { 0 };
-    let is_of_witness = member.is_witness();
+    let confirms_users = member.has_confirmed_users();
     let page = member.state().records.read(|stored| {
         let set = &stored.set;
         let mut next =
@@ -71,7 +72,7 @@ pub fn page_of(member: &Member, query: &RecordQuery) -> Result<SignedPage, Probl
             has_more: next.number < set.last_number(),
             next,
             is_of_leader,
-            is_of_witness,
+            confirms_users,
             applied_version: pending.min().unwrap_or(set.highest_version()),
         }
     });

@@ -1,4 +1,4 @@
-//! A home that is restored from an old backup does not know the broker groups that it has added since. Until it hears of them,
+//! A first broker group that is restored from an old backup does not know the broker groups that it has added since. Until it hears of them,
 //! the scopes of its records leave them out.
 
 use std::collections::BTreeSet;
@@ -7,32 +7,32 @@ use raftmq_broker::state::{Record, RecordSet, Scope, SubjectKind};
 
 use crate::records::{is_of_users, roster};
 
-/// Returns the changes of users since the restore, for the broker groups of which the `fetched` records remind the home.
+/// Returns the changes of users since the restore, for the broker groups of which the `fetched` records remind the first broker group.
 pub(super) fn missed_records(
     set: &RecordSet,
     fetched: &[Record],
-    home: &str,
+    first_group: &str,
     restored_ms: u64,
 ) -> Vec<Record> {
     let forgotten: BTreeSet<_> = fetched
         .iter()
         .filter(|record| roster::is_seeding(record) && record.version < restored_ms)
         .map(|record| record.subject.name.clone())
-        .filter(|name| name != home && !roster::is_seeded(set, name))
+        .filter(|name| name != first_group && !roster::is_seeded(set, name))
         .collect();
     // These broker groups could then belong to an installation that has only just met this one.
-    let has_other_home = set
+    let has_other_first_group = set
         .of_kind(SubjectKind::Upgrade)
         .map(AsRef::as_ref)
         .chain(fetched)
-        .any(|record| record.subject.kind == SubjectKind::Upgrade && record.subject.name != home);
-    if forgotten.is_empty() || has_other_home {
+        .any(|record| record.subject.kind == SubjectKind::Upgrade && record.subject.name != first_group);
+    if forgotten.is_empty() || has_other_first_group {
         return Vec::new();
     }
     set.after(0)
         .map(|(_, record)| record)
         .filter(|record| record.version >= restored_ms && is_of_users(&record.subject))
-        .filter(|record| matches!(record.scope, Scope::Among(_)) && record.scope.includes(home))
+        .filter(|record| matches!(record.scope, Scope::Among(_)) && record.scope.includes(first_group))
         .map(|record| Record { scope: Scope::among(&forgotten), ..Record::clone(record) })
         .collect()
 }

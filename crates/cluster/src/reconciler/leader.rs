@@ -88,7 +88,7 @@ impl Reconciler<'_> {
         self.merge_all(&peers, searches).await?;
         self.report_service(&peers).await?;
         let applied = self.apply_pending().await;
-        if peers.cluster_groups.home == member.name() && level9::end_journal(brokers, member).await? {
+        if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
             member.set_behind(self.behind(&peers.cluster_groups, version));
             self.seed_groups_of_settings(&peers).await?;
         }
@@ -229,7 +229,7 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// Gives a new broker group the definitions of this one, which is the home.
+    /// Gives a new broker group the definitions of this one, which is the first broker group.
     pub(crate) async fn seed(&self, broker: &str, generation: Option<u64>) -> Result<(), Problem> {
         let peers = Peers::find(self.brokers).await;
         if level9::end_journal(self.brokers, self.member).await? {
@@ -254,7 +254,7 @@ impl Reconciler<'_> {
         for name in peers.listed().filter(|name| *name != self.member.name()) {
             let pages =
                 peers.fetch(name, RecordQuery { is_for_logins: true, ..RecordQuery::default() }).await;
-            let upgrade = SubjectKind::Upgrade.named(&peers.cluster_groups.home);
+            let upgrade = SubjectKind::Upgrade.named(&peers.cluster_groups.first_group);
             if pages.iter().flat_map(|page| &page.records).any(|record| record.subject == upgrade) {
                 return level9::finish_upgrade(self.brokers, self.member).await;
             }

@@ -7,7 +7,7 @@
 //! | `retention` | recognizes the values that would let stored messages expire |
 //! | `leader` | a leader's rounds, and its part in an operator's change |
 //! | `seeding` | gives a new broker group the definitions from before its time |
-//! | `forgotten` | extends a restored home's changes to the broker groups that its backup lacks |
+//! | `forgotten` | extends a restored first broker group's changes to the broker groups that its backup lacks |
 //! | `changes`, `namesakes` | take an operator's change to all broker groups |
 //! | `idle_lanes` | ends the lanes that no broker group uses |
 

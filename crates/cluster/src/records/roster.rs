@@ -58,7 +58,7 @@ pub(crate) fn generation_start(set: &RecordSet, broker: &str) -> u64 {
     starts.values().copied().max().filter(|_| starts.len() > 1).unwrap_or(0)
 }
 
-/// Returns the record which says that a broker group has the definitions that the home had before its entry.
+/// Returns the record which says that a broker group has the definitions that the first broker group had before its entry.
 pub(crate) fn seeded(broker: &str, version: u64, generation: u64) -> Record {
     about(broker, version, SEEDED, &generation.to_be_bytes())
 }
@@ -107,13 +107,13 @@ pub fn has_others(set: &RecordSet, own: &str) -> bool {
     set.of_kind(SubjectKind::Broker).any(|record| record.subject.name != own && record.field != SIGHTED)
 }
 
-pub(crate) fn upgrade(home: &str, version: u64) -> Record {
-    Record { subject: SubjectKind::Upgrade.named(home), ..about(home, version, "", &[]) }
+pub(crate) fn upgrade(first_group: &str, version: u64) -> Record {
+    Record { subject: SubjectKind::Upgrade.named(first_group), ..about(first_group, version, "", &[]) }
 }
 
-/// Returns true if the broker groups with this home use records instead of the journal.
-pub fn is_upgraded(set: &RecordSet, home: &str) -> bool {
-    set.of_subject(&SubjectKind::Upgrade.named(home)).next().is_some()
+/// Returns true if the broker groups with this first broker group use records instead of the journal.
+pub fn is_upgraded(set: &RecordSet, first_group: &str) -> bool {
+    set.of_subject(&SubjectKind::Upgrade.named(first_group)).next().is_some()
 }
 
 /// Returns true if all later changes of a broker group's cluster have records.

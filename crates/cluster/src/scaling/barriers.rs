@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_broker::state::{Barrier, Era, Stage};
+use raftmq_broker::state::{Barrier, RoutePhase, Stage};
 use tokio::time::{Instant, sleep};
 
 use crate::brokers::{Brokers, Directory};
-use crate::call::{Call, EraQuery};
+use crate::call::{Call, PhaseQuery};
 use crate::member::Member;
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ async fn take_round(brokers: &Brokers, leader: &Member, barriers: Vec<Arc<Barrie
     let open = barriers.iter().filter(|barrier| barrier.stage < Stage::Closed);
     for id in open.map(|barrier| barrier.reshaping.id).collect::<BTreeSet<_>>() {
         let of_change: Vec<_> = barriers.iter().filter(|barrier| barrier.reshaping.id == id).collect();
-        // Sends wait in this stage, so it must not last until the home has a new leader.
+        // Sends wait in this stage, so it must not last until the first broker group has a new leader.
         let is_closing = of_change.iter().any(|barrier| barrier.stage == Stage::Renewed);
         if is_abandoned(brokers, leader, id) || is_closing && renew_peers(brokers, id, &of_change).await {
             leader.advance_barriers(id, Stage::Closed).await?;
@@ -85,7 +85,7 @@ fn is_abandoned(brokers: &Brokers, leader: &Member, id: u64) -> bool {
     layout.revision >= id && !layout.runs_job(id) && !node.is_retired(leader.name())
 }
 
-/// Lets each consumer group consume the first era that it has not consumed on all broker groups.
+/// Lets each consumer group consume the first phase that it has not consumed on all broker groups.
 async fn release(
     brokers: &Brokers,
     directory: &mut Option<Directory>,
@@ -93,19 +93,19 @@ async fn release(
     barrier: &Barrier,
 ) -> Result<(), Problem> {
     let reshaping = &barrier.reshaping;
-    let query = |readers: &[(String, Era)]| {
-        let of_group = |(group, _): &(String, Era)| EraQuery {
+    let query = |readers: &[(String, RoutePhase)]| {
+        let of_group = |(group, _): &(String, RoutePhase)| PhaseQuery {
             topic: reshaping.topic.clone(),
             id: reshaping.id,
             group: group.clone(),
         };
-        Call::Eras(readers.iter().map(of_group).collect())
+        Call::Phases(readers.iter().map(of_group).collect())
     };
-    let lower = |readers: &mut Vec<(String, Era)>, eras: Vec<Era>| {
-        readers.iter_mut().zip(eras).for_each(|((_, era), reported)| *era = reported.min(*era));
-        readers.retain(|(group, era)| barrier.held.get(group).is_some_and(|allowed| allowed < era));
+    let lower = |readers: &mut Vec<(String, RoutePhase)>, phases: Vec<RoutePhase>| {
+        readers.iter_mut().zip(phases).for_each(|((_, phase), reported)| *phase = reported.min(*phase));
+        readers.retain(|(group, phase)| barrier.held.get(group).is_some_and(|allowed| allowed < phase));
     };
-    let mut readers: Vec<_> = barrier.held.keys().map(|group| (group.clone(), Era::New)).collect();
+    let mut readers: Vec<_> = barrier.held.keys().map(|group| (group.clone(), RoutePhase::New)).collect();
     let own = leader.execute(query(&readers)).await.result?;
     lower(&mut readers, serde_json::from_value(own).map_err(|error| ProblemKind::Failed.with(error))?);
     for peer in &reshaping.peers {
@@ -119,8 +119,8 @@ async fn release(
         if !brokers.node.is_retired(peer)
             && (directory.addresses.contains_key(peer) || !directory.is_complete)
         {
-            let eras = brokers.call(directory, peer, &query(&readers)).await?;
-            lower(&mut readers, eras);
+            let phases = brokers.call(directory, peer, &query(&readers)).await?;
+            lower(&mut readers, phases);
         }
     }
     if readers.is_empty() { Ok(()) } else { leader.release_readers(barrier, readers).await }

@@ -1,4 +1,4 @@
-//! Takes the steps of the running change while this node leads the home. Between changes, it lets the layout follow the
+//! Takes the steps of the running change while this node leads the first broker group. Between changes, it lets the layout follow the
 //! members of the broker groups, which `raftmq member` can change too.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use raftmq_api::{Problem, SetMember, StepDown, TransferLeadership};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::home::Home;
+use super::first_group::FirstGroup;
 use crate::brokers::Brokers;
 use crate::call::Call;
 use crate::layout::{Action, Layout, Membership, Memory};
@@ -30,13 +30,15 @@ pub(crate) async fn control(brokers: &Brokers, reconcilers: &Reconcilers) {
     }
     let mut run = None;
     loop {
-        let name = layouts.borrow_and_update().as_ref().map(|layout| layout.home.clone()).unwrap_or_default();
+        let name =
+            layouts.borrow_and_update().as_ref().map(|layout| layout.first_group.clone()).unwrap_or_default();
         let leader = brokers.running(&name).filter(|member| member.is_leader());
         match leader.and_then(|leader| Some((leader.layout().ok()??, leader))) {
             Some((layout, leader)) => {
-                let home = Home::named(brokers, name).await;
+                let first_group = FirstGroup::named(brokers, name).await;
                 if let Err(problem) =
-                    Box::pin(take_round(&home, &reconcilers.of(brokers, &leader), layout, &mut run)).await
+                    Box::pin(take_round(&first_group, &reconcilers.of(brokers, &leader), layout, &mut run))
+                        .await
                 {
                     tracing::debug!(%problem, "the layout cannot be changed now; this is tried again");
                 }
@@ -62,10 +64,10 @@ async fn record_nodes_of_settings(brokers: &Brokers) -> Result<(), Problem> {
     if stored.as_ref().is_some_and(|layout| !layout.follows_settings || is_complete(layout)) {
         return Ok(());
     }
-    let home = Home::find(brokers).await;
-    let survey = home.survey(stored.clone()).await;
-    match survey.memberships.contains_key(name) {
-        true => store_if_changed(&home, &stored.unwrap_or_default(), survey.layout).await,
+    let first_group = FirstGroup::find(brokers).await;
+    let cluster_state = first_group.cluster_state(stored.clone()).await;
+    match cluster_state.memberships.contains_key(name) {
+        true => store_if_changed(&first_group, &stored.unwrap_or_default(), cluster_state.layout).await,
         false => Ok(()),
     }
 }
@@ -78,7 +80,7 @@ struct Run {
 }
 
 async fn take_round(
-    home: &Home<'_>,
+    first_group: &FirstGroup<'_>,
     reconciler: &Reconciler<'_>,
     stored: Layout,
     run: &mut Option<Run>,
@@ -86,21 +88,22 @@ async fn take_round(
     let mut layout = stored.clone();
     let Some(change) = stored.running_change().map(|change| change.id) else {
         *run = None;
-        layout.follow(&home.all_memberships(&stored).await);
-        return store_if_changed(home, &stored, layout).await;
+        layout.follow(&first_group.all_memberships(&stored).await);
+        return store_if_changed(first_group, &stored, layout).await;
     };
     run.take_if(|run| run.change != change);
     let run = run.get_or_insert_with(|| Run { change, began: Instant::now(), memory: Memory::default() });
-    let memberships = home.memberships(stored.changing_groups()).await;
+    let memberships = first_group.memberships(stored.changing_groups()).await;
     let actions = layout.advance(&memberships, &mut run.memory, run.began.elapsed());
-    store_if_changed(home, &stored, layout).await?;
-    let results =
-        join_all(actions.iter().map(|(broker, action)| act(home, reconciler, &stored, broker, *action)))
-            .await;
+    store_if_changed(first_group, &stored, layout).await?;
+    let results = join_all(
+        actions.iter().map(|(broker, action)| act(first_group, reconciler, &stored, broker, *action)),
+    )
+    .await;
     if let Some(running) = &mut run.memory.job
         && let Some(job) = running.due.take()
     {
-        running.report = Some(Box::pin(home.run_job(&job)).await);
+        running.report = Some(Box::pin(first_group.run_job(&job)).await);
     }
     run.memory.failures.clear();
     for ((broker, action), result) in actions.into_iter().zip(results) {
@@ -114,11 +117,15 @@ async fn take_round(
     Ok(())
 }
 
-async fn store_if_changed(home: &Home<'_>, stored: &Layout, changed: Layout) -> Result<(), Problem> {
+async fn store_if_changed(
+    first_group: &FirstGroup<'_>,
+    stored: &Layout,
+    changed: Layout,
+) -> Result<(), Problem> {
     if changed == *stored {
         return Ok(());
     }
-    let changed = home.store(changed).await?;
+    let changed = first_group.store(changed).await?;
     let steps =
         |layout: &Layout| layout.change.iter().flat_map(|change| change.steps.clone()).collect::<Vec<_>>();
     for (step, before) in steps(&changed).into_iter().zip(steps(stored)) {
@@ -126,12 +133,12 @@ async fn store_if_changed(home: &Home<'_>, stored: &Layout, changed: Layout) -> 
             tracing::info!(step = step.task.describe(), state = ?step.state, "the layout is changing");
         }
     }
-    home.node().publish_layout(changed);
+    first_group.node().publish_layout(changed);
     Ok(())
 }
 
 async fn act(
-    home: &Home<'_>,
+    first_group: &FirstGroup<'_>,
     reconciler: &Reconciler<'_>,
     layout: &Layout,
     broker: &str,
@@ -151,5 +158,5 @@ async fn act(
             .await;
         }
     };
-    home.call::<Value>(broker, &call).await.map(drop)
+    first_group.call::<Value>(broker, &call).await.map(drop)
 }

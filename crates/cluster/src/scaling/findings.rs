@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use raftmq_api::{Broker, Finding, FindingName, MemberState, Severity, tr};
 
-use super::home::answers;
+use super::first_group::answers;
 use crate::layout::Layout;
 use crate::node::Node;
 

@@ -1,4 +1,4 @@
-//! Enters this node in the layout, and keeps this node's copy of the layout current. A node without a member of the home
+//! Enters this node in the layout, and keeps this node's copy of the layout current. A node without a member of the first broker group
 //! also gets the KV configuration for its name server this way.
 
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use raftmq_message::kv::{KvChange, KvConfig};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::home::{Home, answers, with_retries};
+use super::first_group::{FirstGroup, answers, with_retries};
 use crate::brokers::Brokers;
 use crate::call::{Call, LayoutAnswer};
-use crate::layout::{Layout, Survey};
+use crate::layout::{ClusterState, Layout};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -23,7 +23,7 @@ const ROUNDS_OUTSIDE_MIN: u32 = 3;
 /// The things that one round of the follower passes to the next.
 #[derive(Default)]
 struct Progress<'a> {
-    home: Option<Home<'a>>,
+    first_group: Option<FirstGroup<'a>>,
     has_registered: bool,
     rounds_outside: u32,
 }
@@ -32,7 +32,7 @@ struct Progress<'a> {
 pub(crate) struct Follower {
     /// The reason why the last attempt to get the layout has failed.
     failure: Mutex<Option<String>>,
-    /// The home's KV configuration with its version, while this node has no member of the home.
+    /// The first broker group's KV configuration with its version, while this node has no member of the first broker group.
     kv: Mutex<(u64, Arc<KvConfig>)>,
 }
 
@@ -56,25 +56,27 @@ impl Follower {
         let is_new = node.joins_cluster && node.layout().is_none();
         let layout = match own_layout(brokers)? {
             Some(layout) => layout,
-            None if is_new => Layout { home: node.record.first_group.clone(), ..Layout::default() },
+            None if is_new => Layout { first_group: node.record.first_group.clone(), ..Layout::default() },
             None if node.layout().is_none() => {
-                // The cluster may have a layout that has moved the home off this node, whose copy is lost.
+                // The cluster may have a layout that has moved the first broker group off this node, whose copy is lost.
                 progress.rounds_outside =
                     if is_outside(brokers) { progress.rounds_outside.saturating_add(1) } else { 0 };
                 if progress.rounds_outside < ROUNDS_OUTSIDE_MIN {
                     return Ok(());
                 }
-                let Ok(Some(layout)) = self.fetch(&Home::find(brokers).await).await else { return Ok(()) };
+                let Ok(Some(layout)) = self.fetch(&FirstGroup::find(brokers).await).await else {
+                    return Ok(());
+                };
                 layout
             }
             None => {
-                // The addresses of the home are looked up again only after a failure.
-                let known = match progress.home.take() {
+                // The addresses of the first broker group are looked up again only after a failure.
+                let known = match progress.first_group.take() {
                     Some(known) => known,
-                    None => Home::find(brokers).await,
+                    None => FirstGroup::find(brokers).await,
                 };
                 let layout = self.fetch(&known).await?;
-                progress.home = Some(known);
+                progress.first_group = Some(known);
                 let Some(layout) = layout else { return Ok(()) };
                 layout
             }
@@ -88,24 +90,26 @@ impl Follower {
             node.publish_layout(layout);
             return Ok(());
         }
-        let home = Home::named(brokers, layout.home.clone()).await;
+        let first_group = FirstGroup::named(brokers, layout.first_group.clone()).await;
         if !is_new {
             node.publish_layout(layout);
         }
-        node.publish_layout(with_retries(|| Box::pin(register(&home, is_new))).await?);
+        node.publish_layout(with_retries(|| Box::pin(register(&first_group, is_new))).await?);
         progress.has_registered = true;
         Ok(())
     }
 
-    async fn fetch(&self, home: &Home<'_>) -> Result<Option<Layout>, Problem> {
+    async fn fetch(&self, first_group: &FirstGroup<'_>) -> Result<Option<Layout>, Problem> {
         let call = Call::Layout { needs_leader: true, known_kv: Some(self.kv.lock().0) };
-        let LayoutAnswer { layout, kv } = match home.call(&home.name, &call).await {
+        let LayoutAnswer { layout, kv } = match first_group.call(&first_group.name, &call).await {
             Ok(answer) => answer,
             Err(problem) => {
-                // Any member of the home may still know a newer layout than this node does.
+                // Any member of the first broker group may still know a newer layout than this node does.
                 let call = Call::Layout { needs_leader: false, known_kv: None };
-                if let Ok(LayoutAnswer { layout: Some(layout), .. }) = home.call(&home.name, &call).await {
-                    home.node().publish_layout(layout);
+                if let Ok(LayoutAnswer { layout: Some(layout), .. }) =
+                    first_group.call(&first_group.name, &call).await
+                {
+                    first_group.node().publish_layout(layout);
                 }
                 return Err(problem);
             }
@@ -137,12 +141,12 @@ impl Follower {
         self.kv.lock().1.clone()
     }
 
-    /// Changes the home's KV configuration, and this node's copy.
+    /// Changes the first broker group's KV configuration, and this node's copy.
     pub(crate) async fn change_kv(&self, brokers: &Brokers, change: KvChange) -> Result<(), Problem> {
-        let home = Home::find(brokers).await;
+        let first_group = FirstGroup::find(brokers).await;
         let KvChange { namespace, key, value } = change;
-        home.call::<Value>(&home.name, &Call::ChangeKv { namespace, key, value }).await?;
-        self.fetch(&home).await.map(drop)
+        first_group.call::<Value>(&first_group.name, &Call::ChangeKv { namespace, key, value }).await?;
+        self.fetch(&first_group).await.map(drop)
     }
 }
 
@@ -159,7 +163,7 @@ fn is_serving_member(brokers: &Brokers) -> bool {
     })
 }
 
-/// Returns the layout in the table of this node's own member of the home, unless that member has left the home.
+/// Returns the layout in the table of this node's own member of the first broker group, unless that member has left the first broker group.
 fn own_layout(brokers: &Brokers) -> Result<Option<Layout>, Problem> {
     let node = &brokers.node;
     let mut running = brokers.all_running().into_iter();
@@ -172,10 +176,10 @@ fn own_layout(brokers: &Brokers) -> Result<Option<Layout>, Problem> {
 
 /// Enters this node's record in the layout. Only a new node may take the number of a decommissioned one, or one
 /// that a restore or an operator has made a member again.
-async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
-    let node = home.node();
+async fn register(first_group: &FirstGroup<'_>, is_new: bool) -> Result<Layout, Problem> {
+    let node = first_group.node();
     let id = node.node_id;
-    let Survey { mut layout, memberships, .. } = home.current_survey().await?;
+    let ClusterState { mut layout, memberships, .. } = first_group.current_cluster_state().await?;
     let is_member = memberships
         .iter()
         .any(|(name, membership)| layout.groups.contains_key(name) && membership.is_online(id));
@@ -184,7 +188,7 @@ async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
     }
     if let Some(other) = layout.nodes.get(&id).filter(|other| other.raft != node.record.raft)
         && other.http != node.record.http
-        && answers(home.node(), other).await
+        && answers(first_group.node(), other).await
     {
         return Err(ProblemKind::Exists.with(format!(
             "this node cannot join, because a node with the same id {id} is already running at {}: give \
@@ -194,5 +198,5 @@ async fn register(home: &Home<'_>, is_new: bool) -> Result<Layout, Problem> {
     }
     layout.former_nodes.remove(&id);
     layout.nodes.insert(id, node.record.clone());
-    home.store(Layout { follows_settings: false, ..layout }).await
+    first_group.store(Layout { follows_settings: false, ..layout }).await
 }

@@ -12,7 +12,7 @@ use raftmq_broker::state::{HandoverCommand, Stage};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::home::Home;
+use super::first_group::FirstGroup;
 use super::shapes::Shapes;
 use crate::call::{AddedQueues, Call, HandoverBatch, HandoverItem, Laggard, Remains, UnreadLiteTopic};
 use crate::layout::{Aim, Job, JobReport, Phase, Reshape};
@@ -21,7 +21,7 @@ use crate::records::roster;
 /// One round of a handover copies messages for this long, and then looks whether the change was cancelled.
 const COPYING_TIME_MAX: Duration = Duration::from_secs(2);
 
-impl Home<'_> {
+impl FirstGroup<'_> {
     pub(super) async fn run_job(&self, job: &Job) -> JobReport {
         let waits_for = match job {
             Job::Reshape(reshape, phase) => Box::pin(self.reshape(reshape, *phase)).await,

@@ -2,9 +2,9 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `home` | reads and stores the layout, and asks the broker groups for their members |
+//! | `first_group` | reads and stores the layout, and asks the broker groups for their members |
 //! | `operations` | shows the layout, and begins or cancels a change |
-//! | `controller` | takes the steps of the running change, on the node that leads the home |
+//! | `controller` | takes the steps of the running change, on the node that leads the first broker group |
 //! | `topic_plans`, `jobs`, `shapes` | plan and take the steps that move topics and messages |
 //! | `routes` | waits until the name servers give out the result of such a step |
 //! | `barriers` | lets orderly consumers go on after such steps |
@@ -14,8 +14,8 @@
 mod barriers;
 mod controller;
 mod findings;
+mod first_group;
 mod follower;
-mod home;
 mod jobs;
 mod operations;
 mod routes;
@@ -25,5 +25,5 @@ mod topic_plans;
 pub(crate) use barriers::lift_barriers;
 pub(crate) use controller::control;
 pub use findings::layout_findings;
+pub use first_group::FirstGroup;
 pub(crate) use follower::Follower;
-pub use home::Home;

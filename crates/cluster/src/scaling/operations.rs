@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use raftmq_api::*;
 
-use super::home::{Home, with_retries};
+use super::first_group::{FirstGroup, with_retries};
 use super::topic_plans::TopicPlan;
 use crate::fan_out::FanOut;
-use crate::layout::{Intention, Layout, Survey};
+use crate::layout::{ClusterState, Intention, Layout};
 
-impl Home<'_> {
+impl FirstGroup<'_> {
     pub async fn show(&self, fan_out: &FanOut<'_>) -> Result<ClusterLayout, Problem> {
         let stored = match (self.read().await, self.node().layout()) {
             (Ok(stored), _) => stored,
@@ -19,7 +19,7 @@ impl Home<'_> {
             }
             (Err(problem), None) => return Err(problem),
         };
-        Ok(describe(&self.survey(stored).await))
+        Ok(describe(&self.cluster_state(stored).await))
     }
 
     /// Plans a change, and begins it unless this is a preview.
@@ -28,10 +28,10 @@ impl Home<'_> {
     }
 
     async fn try_to_begin(&self, intention: &Intention, request: &Request) -> Result<LayoutPlan, Problem> {
-        let survey = self.current_survey().await?;
-        let id = self.next_revision(&survey.layout);
-        let mut plan = survey.plan(intention, id)?;
-        let TopicPlan { jobs, notes } = Box::pin(self.plan_topics(&survey, request, id)).await?;
+        let cluster_state = self.current_cluster_state().await?;
+        let id = self.next_revision(&cluster_state.layout);
+        let mut plan = cluster_state.plan(intention, id)?;
+        let TopicPlan { jobs, notes } = Box::pin(self.plan_topics(&cluster_state, request, id)).await?;
         plan.prepend(jobs);
         plan.notes.extend(notes);
         let brokers: BTreeSet<_> =
@@ -70,7 +70,7 @@ impl Home<'_> {
     }
 }
 
-fn describe(Survey { layout, memberships, up, .. }: &Survey) -> ClusterLayout {
+fn describe(ClusterState { layout, memberships, up, .. }: &ClusterState) -> ClusterLayout {
     let brokers: Vec<_> = layout
         .live_groups()
         .map(|(broker, group)| BrokerPlacement {
@@ -103,5 +103,5 @@ fn describe(Survey { layout, memberships, up, .. }: &Survey) -> ClusterLayout {
             })
             .collect(),
     });
-    ClusterLayout { home: layout.home.clone(), nodes: nodes.collect(), brokers, change }
+    ClusterLayout { home: layout.first_group.clone(), nodes: nodes.collect(), brokers, change }
 }

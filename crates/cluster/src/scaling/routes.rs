@@ -11,11 +11,11 @@ use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::RouteHeader;
 use raftmq_remoting::{Command, fastjson};
 
-use super::home::Home;
+use super::first_group::FirstGroup;
 use super::shapes::Shapes;
 use crate::layout::{Elsewhere, Phase, Reshape};
 
-impl Home<'_> {
+impl FirstGroup<'_> {
     /// Returns the name server for which a phase has to wait. The switch also rewrites the topics' values in `ORDER_TOPIC_CONFIG`.
     pub(super) async fn publish_routes(
         &self,

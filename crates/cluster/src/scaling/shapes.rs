@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use raftmq_api::Problem;
 use raftmq_broker::state::{NextQueues, Reshaping, Spread};
 
-use super::home::Home;
+use super::first_group::FirstGroup;
 use crate::call::{Call, TopicShape};
 use crate::layout::{Elsewhere, Reshape, Topics};
 
@@ -94,7 +94,7 @@ impl Shapes {
     }
 }
 
-impl Home<'_> {
+impl FirstGroup<'_> {
     /// Asks broker groups for topics. A topic that none of them has is left out.
     pub(super) async fn shapes(
         &self,

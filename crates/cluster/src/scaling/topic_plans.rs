@@ -7,10 +7,10 @@ use raftmq_api::tr;
 use raftmq_api::{Problem, ProblemKind, Request, ResizeTopic, RetireBroker, SpreadTopic};
 use raftmq_broker::Limits;
 
-use super::home::Home;
+use super::first_group::FirstGroup;
 use super::shapes::Shapes;
 use crate::call::{Call, Laggard, Remains};
-use crate::layout::{Aim, Job, Reshape, Survey, no_leader};
+use crate::layout::{Aim, ClusterState, Job, Reshape, no_leader};
 
 /// The official clients renew their routes at this interval.
 const CLIENT_ROUTE_SECONDS: u64 = 30;
@@ -34,15 +34,15 @@ pub(super) struct TopicPlan {
     pub(super) notes: Vec<String>,
 }
 
-impl Home<'_> {
+impl FirstGroup<'_> {
     /// The barriers of the change get the id `id`, and the one after it.
     pub(super) async fn plan_topics(
         &self,
-        survey: &Survey,
+        cluster_state: &ClusterState,
         request: &Request,
         id: u64,
     ) -> Result<TopicPlan, Problem> {
-        let brokers: BTreeSet<_> = survey.layout.expected_groups().cloned().collect();
+        let brokers: BTreeSet<_> = cluster_state.layout.expected_groups().cloned().collect();
         let reshape = |aim, keeps_order| Reshape { id, aim, brokers: brokers.clone(), keeps_order };
         let known = |name: &String| match brokers.contains(name) {
             true => Ok(name.clone()),
@@ -60,7 +60,7 @@ impl Home<'_> {
                     )));
                 }
                 let aim = Aim::Resize { topic: topic.clone(), queues: *queues };
-                self.plan_one_topic(survey, topic, reshape(aim, !ignore_order)).await
+                self.plan_one_topic(cluster_state, topic, reshape(aim, !ignore_order)).await
             }
             Request::SpreadTopic(SpreadTopic { topic, to, ignore_order, .. }) => {
                 let to = if to.is_empty() {
@@ -69,14 +69,14 @@ impl Home<'_> {
                     to.iter().map(known).collect::<Result<_, _>>()?
                 };
                 self.plan_one_topic(
-                    survey,
+                    cluster_state,
                     topic,
                     reshape(Aim::Spread { topic: topic.clone(), to }, !ignore_order),
                 )
                 .await
             }
             Request::RetireBroker(RetireBroker { broker, force, .. })
-                if !survey.memberships.contains_key(broker) =>
+                if !cluster_state.memberships.contains_key(broker) =>
             {
                 let note = tr!("layout-note-leaderless-retirement", broker);
                 force
@@ -93,7 +93,7 @@ impl Home<'_> {
                 }
                 let bequest = reshape(Aim::Bequeath { from: broker.clone(), heir }, true);
                 let leave = Reshape { id: id + 1, ..reshape(Aim::Leave(broker.clone()), true) };
-                Box::pin(self.plan_retirement(survey, broker, bequest, leave)).await
+                Box::pin(self.plan_retirement(cluster_state, broker, bequest, leave)).await
             }
             _ => Ok(TopicPlan::default()),
         }
@@ -101,7 +101,7 @@ impl Home<'_> {
 
     async fn plan_one_topic(
         &self,
-        survey: &Survey,
+        cluster_state: &ClusterState,
         topic: &str,
         mut reshape: Reshape,
     ) -> Result<TopicPlan, Problem> {
@@ -135,9 +135,9 @@ impl Home<'_> {
         let trimmed: BTreeSet<_> = shapes.writable_brokers().filter(has_surplus).cloned().collect();
         let mut plan = TopicPlan::default();
         if shapes.changes(&reshape) {
-            plan.notes.push(order_note(&shapes, &reshape, survey.layout.route_seconds()));
-            plan.notes.extend(short_wait_note(survey.layout.route_seconds()));
-            plan.jobs = reshape.jobs(adds_queues, survey.layout.route_seconds());
+            plan.notes.push(order_note(&shapes, &reshape, cluster_state.layout.route_seconds()));
+            plan.notes.extend(short_wait_note(cluster_state.layout.route_seconds()));
+            plan.jobs = reshape.jobs(adds_queues, cluster_state.layout.route_seconds());
         }
         if !trimmed.is_empty() {
             plan.notes.push(tr!("layout-note-removed-queues"));
@@ -149,12 +149,12 @@ impl Home<'_> {
 
     async fn plan_retirement(
         &self,
-        survey: &Survey,
+        cluster_state: &ClusterState,
         broker: &str,
         bequest: Reshape,
         leave: Reshape,
     ) -> Result<TopicPlan, Problem> {
-        let seconds = survey.layout.route_seconds();
+        let seconds = cluster_state.layout.route_seconds();
         let mut moved = 0;
         let mut left = 0;
         let mut unordered = Vec::new();

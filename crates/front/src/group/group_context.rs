@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::Instant;
 
 use crate::group::body_digests::BodyDigests;
+use crate::group::comparison_times::ComparisonTimes;
 use crate::group::config::BrokerConfig;
 use crate::group::dedup::SendDedup;
 use crate::group::late_starts::LateStarts;
@@ -29,7 +30,6 @@ use crate::group::refusal_log::RefusalLog;
 use crate::group::registration_status::{RegistrationStatus, broker_id};
 use crate::group::stats::{BrokerStats, Stats};
 use crate::group::subscription_refreshes::SubscriptionRefreshes;
-use crate::group::survey_times::SurveyTimes;
 use crate::limits::{
     CONNECTION_IDLE_TIMEOUT, ORDERED_ARCHIVE_WAIT_MAX, ORDERED_ARCHIVE_WAIT_WINDOW, OVERLOAD_LATENCY_MIN,
     OVERLOAD_REPORT_TIME, with_reserves,
@@ -58,7 +58,7 @@ pub(crate) struct GroupContext {
     pub(crate) refusal_log: RefusalLog,
     pub(crate) registration_status: RegistrationStatus,
     pub(crate) other_groups: OtherGroups,
-    pub(crate) survey_times: SurveyTimes,
+    pub(crate) comparison_times: ComparisonTimes,
     /// The store host that each other member has announced, by node.
     pub(crate) store_hosts: Mutex<BTreeMap<u64, SocketAddr>>,
     pub(crate) late_starts: LateStarts,
@@ -141,7 +141,7 @@ impl GroupContext {
             refusal_log: RefusalLog::default(),
             registration_status: RegistrationStatus::new(&config.namesrv),
             other_groups: OtherGroups::default(),
-            survey_times: SurveyTimes::default(),
+            comparison_times: ComparisonTimes::default(),
             in_contact_since: Instant::now().into(),
             store_hosts: Mutex::default(),
             late_starts: LateStarts::default(),

@@ -18,7 +18,7 @@
 //! | `metadata` | changes topics and consumer groups, and tells name servers and consumers |
 //! | `operator_calls` | passes queries and actions to the operators' service |
 //! | `neighbours` | the other broker groups, in this process and in the cluster |
-//! | `spread_surveys`, `survey_times` | keep the stored queues that a topic has on all broker groups current |
+//! | `spread_comparisons`, `comparison_times` | keep the stored queues that a topic has on all broker groups current |
 //! | `other_groups` | queues and addresses of other broker groups |
 //! | `process_context` | resources that all groups of a process share |
 //! | `rebalance_notifier` | tells consumers to rebalance when their consumer group changes |
@@ -38,6 +38,7 @@
 
 pub(crate) mod body_digests;
 pub(crate) mod broadcasters;
+pub(crate) mod comparison_times;
 pub(crate) mod config;
 pub(crate) mod dedup;
 pub(crate) mod earlier_attempts;
@@ -62,12 +63,11 @@ pub(crate) mod refusal_log;
 pub(crate) mod registration_status;
 mod restored_users;
 pub(crate) mod runtime_keys;
-pub(crate) mod spread_surveys;
+pub(crate) mod spread_comparisons;
 pub(crate) mod stand_in_users;
 pub(crate) mod stats;
 pub(crate) mod submission;
 pub(crate) mod subscription_refreshes;
-pub(crate) mod survey_times;
 pub(crate) mod transaction_checks;
 pub(crate) mod user_lookup;
 pub(crate) mod users;

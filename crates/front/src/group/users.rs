@@ -250,8 +250,8 @@ impl GroupContext {
     }
 
     /// The copy is no override, so the records of this broker group hold on top of it.
-    pub(crate) async fn inherit_users(&self, home: &str) -> Result<(), UserChangeError> {
-        let (turn, users) = self.users_of(home).await?;
+    pub(crate) async fn inherit_users(&self, first_group: &str) -> Result<(), UserChangeError> {
+        let (turn, users) = self.users_of(first_group).await?;
         let mut users = Arc::unwrap_or_clone(users);
         let edits = turn.edits_of_records(&users, &[SubjectKind::AllUsers.named("")].into());
         users.apply(DirectoryChange { base_version: users.version(), now_ms: 0, edits });

@@ -56,30 +56,36 @@ pub(crate) enum Entrance {
     Uplink,
 }
 
-/// Serves a connection until it ends, or until the member `home` stops.
+/// Serves a connection until it ends, or until the member `port_group` stops.
 pub(crate) async fn serve(
-    home: Arc<GroupContext>,
+    port_group: Arc<GroupContext>,
     entrance: Entrance,
     stream: Stream,
     connection: Arc<GrpcConnection>,
 ) {
-    home.grpc_clients.add_connection(connection.clone());
-    let gateway = |groups| Some(Gateway::new(Legs::new(home.process.clone(), groups, connection.clone())));
+    port_group.grpc_clients.add_connection(connection.clone());
+    let gateway =
+        |groups| Some(Gateway::new(Legs::new(port_group.process.clone(), groups, connection.clone())));
     let (gateway, port_owners) = match entrance {
         Entrance::OwnPort(groups) => (gateway(groups), LocalGroups::default()),
         Entrance::NodePort(groups) => (gateway(groups.clone()), groups),
         Entrance::Uplink => (None, LocalGroups::default()),
     };
-    let is_turned_away = home.grpc_clients.is_turning_away() && port_owners.running().len() <= 1;
-    let service =
-        Arc::new(Service { home: home.clone(), gateway, port_owners, connection: connection.clone() });
+    let is_turned_away = port_group.grpc_clients.is_turning_away() && port_owners.running().len() <= 1;
+    let service = Arc::new(Service {
+        port_group: port_group.clone(),
+        gateway,
+        port_owners,
+        connection: connection.clone(),
+    });
     // A broker that has begun to stop may have ended its connections already.
-    let is_served = !home.replica.is_stopping() && !is_turned_away && stream.keep_alive(KEEP_ALIVE).is_ok();
+    let is_served =
+        !port_group.replica.is_stopping() && !is_turned_away && stream.keep_alive(KEEP_ALIVE).is_ok();
     // The orderly end of an uplink does not show that its answer has reached the client.
     if is_served && run(&service, stream).await && service.gateway.is_some() {
         connection.was_for_one_call.store(true, Ordering::Relaxed);
     }
-    clients::remove_connection(&home, &connection);
+    clients::remove_connection(&port_group, &connection);
 }
 
 /// Returns true if the peer has made a single call, and has closed the connection in order after its answer.

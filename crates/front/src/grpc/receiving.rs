@@ -8,7 +8,7 @@ use raftmq_broker::Error;
 use raftmq_broker::consume::pop::{Popped, Receive, StartAt, attempts_of};
 use raftmq_broker::metadata::rocketmq_limits::proxy;
 use raftmq_broker::queue::denied_topics::DeniedTopics;
-use raftmq_broker::queue::retry_queues::Pair;
+use raftmq_broker::queue::retry_queues::GroupTopic;
 use raftmq_broker::state::{PUSH_LEASE_TIME, PopQueue, Receipt, attempt_number};
 use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code};
@@ -151,7 +151,7 @@ fn receipt_of(
     if !call.context.state.groups.has(group) {
         return Err(Error::NoGroup(group.chars().take(256).collect()).into());
     }
-    let topic = if is_retry { Pair { group, topic }.usual_name() } else { topic.to_owned() };
+    let topic = if is_retry { GroupTopic { group, topic }.usual_name() } else { topic.to_owned() };
     let named = PopQueue { group: group.to_owned(), topic, queue_id };
     let receipt = Receipt { offset, popped_ms };
     Ok((call.context.broker.pop_service().accept_receipt(named, receipt), receipt))

@@ -37,8 +37,8 @@ use crate::network::shares::{Budget, Claim, Holder};
 
 /// Serves the calls of one connection.
 pub(super) struct Service {
-    pub(super) home: Arc<GroupContext>,
-    /// `None` on another node's uplink, whose calls are all for `home`.
+    pub(super) port_group: Arc<GroupContext>,
+    /// `None` on another node's uplink, whose calls are all for `port_group`.
     pub(super) gateway: Option<Gateway>,
     /// The node's members if the port belongs to all of them, and otherwise none.
     pub(super) port_owners: LocalGroups,
@@ -113,13 +113,13 @@ impl Service {
     }
 
     fn open_call(&self) -> Result<OpenCall, RpcStatus> {
-        let process = &self.home.process;
+        let process = &self.port_group.process;
         let connection = &self.connection;
         connection.active_ms.store(process.uptime_ms(), Ordering::Relaxed);
         let own = connection.open_calls.add(1);
         let open = OpenCall { claim: None, connection: connection.clone() };
-        let is_stranger =
-            self.home.enforced_access().is_some() && !connection.is_authenticated.load(Ordering::Relaxed);
+        let is_stranger = self.port_group.enforced_access().is_some()
+            && !connection.is_authenticated.load(Ordering::Relaxed);
         if is_stranger && own > GRPC_STRANGER_CALLS_MAX {
             return Err(RpcStatus::resource_exhausted(format!(
                 "the call is refused, because {own} calls are open on this connection without a login: \
@@ -130,7 +130,7 @@ impl Service {
     }
 
     fn holder_before_login(&self) -> Holder {
-        let needs_login = self.home.enforced_access().is_some();
+        let needs_login = self.port_group.enforced_access().is_some();
         if needs_login { Holder::Strangers } else { Holder::Address(self.connection.peer.ip()) }
     }
 
@@ -138,7 +138,7 @@ impl Service {
     fn admit(&self, open: &mut OpenCall, outlet: &Outlet) -> Result<Arc<InputMeter>, RpcStatus> {
         let admitted = outlet.admit().and_then(|()| outlet.account.try_claim(Budget::GrpcCalls, 1));
         open.claim = Some(admitted.map_err(|exceeded| RpcStatus::resource_exhausted(exceeded.to_string()))?);
-        Ok(InputMeter::new(&self.home.process, &outlet.account))
+        Ok(InputMeter::new(&self.port_group.process, &outlet.account))
     }
 
     async fn report_health(
@@ -151,7 +151,7 @@ impl Service {
         let request = meter.read_message(body, HEALTH_REQUEST_BYTES_MAX).await?;
         let service = self.clone();
         let brokers =
-            move || service.port_owners.running().into_iter().chain([service.home.clone()]).collect();
+            move || service.port_owners.running().into_iter().chain([service.port_group.clone()]).collect();
         let connection = self.connection.clone();
         method.respond(request, brokers, async move { connection.wait_for(ConnectionState::Ending).await })
     }
@@ -164,7 +164,7 @@ impl Service {
         open: &mut OpenCall,
     ) -> Result<Response, RpcStatus> {
         let mut call = Call {
-            context: self.home.clone(),
+            context: self.port_group.clone(),
             metadata,
             peer: self.connection.peer,
             connection_id: self.connection.id,
@@ -191,7 +191,7 @@ impl Service {
             Err(failure) => return Ok(self.refuse_unread(&call, method, &failure)),
         };
         let bytes_max = match spec_of(method).traffic {
-            Traffic::Sends => self.home.process.limits.frame_bytes.saturating_sub(GRPC_ENVELOPE_BYTES),
+            Traffic::Sends => self.port_group.process.limits.frame_bytes.saturating_sub(GRPC_ENVELOPE_BYTES),
             Traffic::None | Traffic::Polls => GRPC_REQUEST_BYTES_MAX,
         };
         let mut encoded = Box::pin(meter.read_message(body, bytes_max)).await?;
@@ -231,7 +231,7 @@ impl Service {
             return Err(Failure::new(Code::ClientIdRequired, reason));
         }
         let login = || Caller::authenticate(call, method);
-        if self.home.enforced_access().is_none() {
+        if self.port_group.enforced_access().is_none() {
             return login();
         }
         let name = call.metadata.access_key().unwrap_or_default();
@@ -243,12 +243,12 @@ impl Service {
                     "too many logins with this user name have failed: check the user's secret",
                 )
             })??;
-        call.outlet = self.connection.outlet(holder_of(&self.home, &call.metadata, call.peer));
+        call.outlet = self.connection.outlet(holder_of(&self.port_group, &call.metadata, call.peer));
         Ok(caller)
     }
 
     fn refuse_unread(&self, call: &Call, method: Method, failure: &Failure) -> Response {
-        count_failure(&self.home, method, failure);
+        count_failure(&self.port_group, method, failure);
         let status = pb::StatusResponse { status: Some(failure.status()) };
         response_with(&[status.encode_to_vec().into()], &call.outlet)
     }

@@ -69,10 +69,6 @@ impl ClientConnection {
         }
     }
 
-    pub(crate) fn is_grpc(&self) -> bool {
-        matches!(self, Self::Grpc(_) | Self::Remote(RemoteClient { is_grpc: true, .. }))
-    }
-
     /// Sends the client a request and waits for the answer, whose response code may be an error.
     pub(crate) async fn call(&self, mut request: Command, max_wait: Duration) -> Result<Command, CallError> {
         match self {
@@ -113,8 +109,8 @@ impl ClientConnection {
 }
 
 impl Connection for ClientConnection {
-    fn gets_retries_unasked(&self) -> bool {
-        self.is_grpc()
+    fn is_grpc(&self) -> bool {
+        matches!(self, Self::Grpc(_) | Self::Remote(RemoteClient { is_grpc: true, .. }))
     }
 
     fn id(&self) -> u64 {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
 use raftmq_broker::queue::light_queues::named_light_queues;
-use raftmq_broker::queue::retry_queues::{Pair, popped_topic, require_topic};
+use raftmq_broker::queue::retry_queues::{GroupTopic, popped_topic, require_topic};
 use raftmq_broker::state::State;
 use raftmq_broker::state::delivery_attributes::{base_need, bases_of_change};
 use raftmq_broker::state::lite_attributes::binding_need;
@@ -209,7 +209,7 @@ impl Authorization<'_> {
             let stored = context.broker.queues().record_at(offset)?;
             let record = RecordView::parse(&stored).ok()?;
             let require = |need| principal.require(need, source);
-            Some(match Pair::of_retry(&record) {
+            Some(match GroupTopic::of_retry(&record) {
                 Some(pair) => pair.needs(actions).into_iter().try_for_each(require),
                 None => require(Need::topic(record.real_topic(), actions)),
             })

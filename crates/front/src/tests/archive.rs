@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use raftmq_broker::archive::{ArchiveOptions, Bucket, BucketError, BucketFuture, DEFAULT_CACHE_BYTES, Parts};
-use raftmq_broker::consume::owed::Fate;
+use raftmq_broker::consume::owed::ConsumeState;
 use raftmq_broker::observe::lag::consumer_lags;
 use raftmq_broker::state::{PopQueue, Receipt, Topic, TopicCommand, Topics};
 use raftmq_message::RecordView;
@@ -185,8 +185,9 @@ async fn archived_messages_are_read_until_they_are_deleted_or_expire() {
     assert_eq!(read(client, search("%DLQ%G", "a", "U")).await, "a");
     let dead = client.call_ok(view(first)).await.body;
     let reader = broker.clone();
-    let fate = broker.replica().read(move |_| reader.fate_of("G", &RecordView::parse(&dead).unwrap()));
-    assert_eq!(fate.await.unwrap(), Some(Fate::Dead));
+    let consume_state =
+        broker.replica().read(move |_| reader.consume_state_of("G", &RecordView::parse(&dead).unwrap()));
+    assert_eq!(consume_state.await.unwrap(), Some(ConsumeState::Dead));
 
     assert_eq!(read(client, view(short)).await, "s");
     for retention_ms in ["1", "-1"] {

@@ -104,7 +104,7 @@ async fn messages_that_are_handed_over_again_are_stored_once() {
     let adopt = async |f: &Fixture, series: &str, count: usize| {
         let records = raftmq_message::RecordIter::new(&originals).flatten().take(count);
         let messages: Vec<_> =
-            records.map(|record| raftmq_broker::Adoptee { record, due_ms: None }).collect();
+            records.map(|record| raftmq_broker::HandedOverMessage { record, due_ms: None }).collect();
         let broker = &f.broker.context.broker;
         broker.adopt(series, &messages).await.unwrap();
         broker.replica().wait_until_visible().await;

@@ -13,7 +13,7 @@ use raftmq_api::*;
 use raftmq_cluster::call::{Call, Found, ResentPart};
 use raftmq_cluster::fan_out::FanOut;
 use raftmq_cluster::layout::Intention;
-use raftmq_cluster::{Cluster, Home, act_everywhere, forget_separate_group};
+use raftmq_cluster::{Cluster, FirstGroup, act_everywhere, forget_separate_group};
 use raftmq_front::{AdminHandler, Refusal};
 use raftmq_message::child::is_light_queue;
 use raftmq_message::properties::names;
@@ -77,7 +77,7 @@ impl Admin {
     }
 
     async fn change_layout(&self, intention: Intention, request: &Request) -> Result<Value, Problem> {
-        Ok(json!(Home::find(&self.cluster.brokers).await.begin(&intention, request).await?))
+        Ok(json!(FirstGroup::find(&self.cluster.brokers).await.begin(&intention, request).await?))
     }
 
     async fn remember_brokers(&self) {
@@ -159,7 +159,7 @@ impl Admin {
                 json!(Overview { findings, ..overview })
             }
             Request::GetLayout(_) => {
-                json!(Box::pin(Home::find(&self.cluster.brokers).await.show(&fan_out)).await?)
+                json!(Box::pin(FirstGroup::find(&self.cluster.brokers).await.show(&fan_out)).await?)
             }
             Request::AddBroker(AddBroker { broker, replicas, port, .. }) => {
                 let replicas = replicas.unwrap_or(DEFAULT_REPLICAS);
@@ -191,7 +191,7 @@ impl Admin {
                 .await?
             }
             Request::CancelLayoutChange(_) => {
-                json!(Home::find(&self.cluster.brokers).await.cancel(&request).await?)
+                json!(FirstGroup::find(&self.cluster.brokers).await.cancel(&request).await?)
             }
             Request::ListBrokers(_) => json!(Page::whole(self.reports.brokers(&fan_out, None).await?)),
             Request::GetBroker(get) => json!(self.reports.brokers(&fan_out, Some(&get.broker)).await?.pop()),

@@ -38,6 +38,6 @@ pub trait NodeMember: Send + Sync {
     /// Returns a reason outside Raft why the member is not ready.
     fn obstacle(&self) -> Option<&'static str>;
 
-    /// Returns the changes of users that the member is known to lack; `None` if it has found no witness since its start.
-    fn witnessed_changes(&self) -> Option<MissedUsers>;
+    /// Returns the changes of users that the member is known to lack; `None` if it has found no up-to-date member since its start.
+    fn known_missed_changes(&self) -> Option<MissedUsers>;
 }

@@ -6,7 +6,7 @@ use raftmq_access::{AccessControl, Action, Actions, Denial, Need, Principal, Rol
 use raftmq_api::text::name_of;
 use raftmq_api::{Message, Permission, Request, UserRole};
 use raftmq_broker::metadata::GroupChange;
-use raftmq_broker::queue::retry_queues::{Pair, is_retry_queue, require_topic};
+use raftmq_broker::queue::retry_queues::{GroupTopic, is_retry_queue, require_topic};
 use raftmq_broker::state::delivery_attributes::{
     LANE_ENDED, LANE_IDLE_MS, LANE_RULE, base_need, bases_of_change,
 };
@@ -111,7 +111,7 @@ impl Caller {
     /// retry queues, so a pop retry is checked by itself.
     pub(crate) fn may_see(&self, message: &Message) -> bool {
         let group = message.properties.get(names::ORIGIN_GROUP);
-        let pair = group.and_then(|group| Pair::of_queue(group, &message.topic));
+        let pair = group.and_then(|group| GroupTopic::of_queue(group, &message.topic));
         let Some((pair, principal)) = pair.zip(self.principal.as_ref()) else {
             let waits = WAITING_TOPICS.contains(&&*message.topic) && !message.is_copy();
             return self.may_read(&message.topic) || waits && self.may_read(message.target_topic());

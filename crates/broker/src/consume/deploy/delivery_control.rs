@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use raftmq_message::topic::retry_topic;
 
+use super::other_filters::{OtherFilter, OtherFilterCache};
 use super::pace::Pace;
-use super::read_policy::{ReadPolicy, RetryFilter, Rivals, Verdict};
-use super::rivals::{Rival, RivalCache};
+use super::read_policy::{OtherFilters, ReadPolicy, RetryFilter, Verdict};
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::popped_topic;
 use crate::replica::Replica;
-use crate::state::{DEPLOYMENT_FEATURE_LEVEL, Family, SubscriptionGroup};
+use crate::state::{DEPLOYMENT_FEATURE_LEVEL, LaneSet, SubscriptionGroup};
 
 /// One reader in one queue.
 #[derive(Clone, Copy)]
@@ -32,7 +32,7 @@ pub(crate) struct DeliveryControl {
     /// The parsed filters of pulls, pops and deployments.
     pub(crate) filters: FilterCache,
     pub(crate) pace: Pace,
-    rivals: RivalCache,
+    other_filters: OtherFilterCache,
 }
 
 impl DeliveryControl {
@@ -42,7 +42,7 @@ impl DeliveryControl {
             subscriptions,
             filters: FilterCache::default(),
             pace: Pace::default(),
-            rivals: RivalCache::default(),
+            other_filters: OtherFilterCache::default(),
         }
     }
 
@@ -88,11 +88,11 @@ impl DeliveryControl {
         !kind.holds_retries_of(group, topic)
             && self.subscriptions.is_unanimous(group)
             && !self.has_recorded_filters(group)
-            && !self.has_family(group)
+            && !self.has_lane_set(group)
     }
 
-    fn has_family(&self, group: &str) -> bool {
-        self.replica.state().lanes.family_of(group).is_some()
+    fn has_lane_set(&self, group: &str) -> bool {
+        self.replica.state().lanes.lane_set_of(group).is_some()
     }
 
     /// Returns true if a consumer pulls a queue in order. Such a consumer has a lock.
@@ -104,7 +104,7 @@ impl DeliveryControl {
     pub(crate) fn read_policy_of_pull(&self, reading: Reading<'_>, audience: &Audience) -> ReadPolicy {
         let name = &reading.group.name;
         if audience.is_broadcasting() {
-            return ReadPolicy { ignores_lanes: self.has_family(name), ..ReadPolicy::default() };
+            return ReadPolicy { ignores_lanes: self.has_lane_set(name), ..ReadPolicy::default() };
         }
         let own = audience.own.as_ref().map(|own| &own.shared);
         if reading.kind.holds_retries_of(name, reading.topic) {
@@ -114,7 +114,7 @@ impl DeliveryControl {
                 .map(|own| self.read_policy_of_retries(name, RetryFilter::ByOrigin(own.clone())))
                 .unwrap_or_default();
         }
-        if !self.is_contested(name, audience) && !self.has_family(name) {
+        if !self.is_contested(name, audience) && !self.has_lane_set(name) {
             return ReadPolicy::default();
         }
         let reads_retries = own.is_some_and(|own| own.get(&retry_topic(name)).is_some());
@@ -131,15 +131,15 @@ impl DeliveryControl {
             return self.read_policy_of_retries(name, RetryFilter::OfTopic(reading.filter.clone()));
         }
         // The usual pop has the one filter that all consumers have registered.
-        let parties =
-            self.subscriptions.audience(name, None).map(|audience| audience.parties).unwrap_or_default();
-        let is_own = |party: &Arc<Subscriptions>| {
-            party.filter(reading.topic).is_none_or(|filter| filter == reading.filter)
+        let variants =
+            self.subscriptions.audience(name, None).map(|audience| audience.variants).unwrap_or_default();
+        let is_own = |variant: &Arc<Subscriptions>| {
+            variant.filter(reading.topic).is_none_or(|filter| filter == reading.filter)
         };
-        if parties.len() <= 1
-            && parties.iter().all(is_own)
+        if variants.len() <= 1
+            && variants.iter().all(is_own)
             && !self.has_recorded_filters(name)
-            && !self.has_family(name)
+            && !self.has_lane_set(name)
         {
             return ReadPolicy::default();
         }
@@ -173,22 +173,27 @@ impl DeliveryControl {
     }
 
     /// Returns all filters that count for a consumer group in a topic, whether or not their consumers have registered here.
-    pub(crate) fn rivals(&self, group: &str, topic: &str) -> Arc<[Rival]> {
-        self.rivals.get(self.replica.state(), &*self.subscriptions, &self.filters, group, topic)
+    pub(crate) fn other_filters(&self, group: &str, topic: &str) -> Arc<[OtherFilter]> {
+        self.other_filters.get(self.replica.state(), &*self.subscriptions, &self.filters, group, topic)
     }
 
     /// Returns the filters with which a consumer group reads a topic, or will when its consumers are back.
     pub(crate) fn own_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
-        let rivals = self.rivals(group, topic);
-        let own = rivals.iter().filter(|rival| rival.relative.is_none() && rival.is_current());
-        own.map(|rival| rival.filter.clone()).collect()
+        let other_filters = self.other_filters(group, topic);
+        let own = other_filters
+            .iter()
+            .filter(|other_filter| other_filter.relative.is_none() && other_filter.is_current());
+        own.map(|other_filter| other_filter.filter.clone()).collect()
     }
 
-    /// Returns true if another member of a family subscribes to a topic, and so may want this member's messages there.
-    pub(crate) fn is_wanted_by_relatives(&self, family: &Family, member: &str, topic: &str) -> bool {
-        let is_wanting =
-            |rival: &Rival| rival.relative.as_ref().is_some_and(|other| family.may_want_from(other, member));
-        self.rivals(member, topic).iter().any(|rival| rival.is_current() && is_wanting(rival))
+    /// Returns true if another member of a lane set subscribes to a topic, and so may want this member's messages there.
+    pub(crate) fn is_wanted_by_relatives(&self, lane_set: &LaneSet, member: &str, topic: &str) -> bool {
+        let is_wanting = |other_filter: &OtherFilter| {
+            other_filter.relative.as_ref().is_some_and(|other| lane_set.may_want_from(other, member))
+        };
+        self.other_filters(member, topic)
+            .iter()
+            .any(|other_filter| other_filter.is_current() && is_wanting(other_filter))
     }
 
     /// `may_retry` is true if the reader's messages may arrive later as retries.
@@ -202,14 +207,14 @@ impl DeliveryControl {
         if *own == Filter::All {
             return ReadPolicy::default();
         }
-        let list = self.rivals(&group.name, topic);
-        if list.iter().all(|rival| rival.filter == *own) {
+        let list = self.other_filters(&group.name, topic);
+        if list.iter().all(|other_filter| other_filter.filter == *own) {
             return ReadPolicy::default();
         }
         // The messages of children have no retries.
         let is_child = kind.is_lite_or_light();
         let deferral = self.deferral(&group.name);
-        let rivals = Rivals {
+        let other_filters = OtherFilters {
             list,
             registered: registered.cloned(),
             of_running: if is_child || !may_retry { Verdict::Wait } else { deferral },
@@ -217,6 +222,6 @@ impl DeliveryControl {
             // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.
             of_stand_in: if is_child { Verdict::Wait } else { deferral },
         };
-        ReadPolicy { rivals: Some(rivals), ..ReadPolicy::default() }
+        ReadPolicy { other_filters: Some(other_filters), ..ReadPolicy::default() }
     }
 }

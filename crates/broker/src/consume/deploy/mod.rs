@@ -5,15 +5,15 @@
 //! |---|---|
 //! | `read_policy` | decides for each message whether a reader takes it, passes it, defers it or waits |
 //! | `delivery_control` | builds the read policy of a pull or a pop, and holds readers back |
-//! | `rivals` | the other filters that count for a reader's consumer group |
+//! | `other_filters` | the other filters that count for a reader's consumer group |
 //! | `pace` | rate limits |
 
 mod delivery_control;
+mod other_filters;
 mod pace;
 mod read_policy;
-mod rivals;
 
 pub(crate) use delivery_control::{DeliveryControl, Reading};
+pub(crate) use other_filters::{OtherFilter, Presence};
 pub use pace::{Demand, Pace};
-pub(crate) use read_policy::{Judge, ReadPolicy, Verdict, takes_retry};
-pub(crate) use rivals::{Presence, Rival};
+pub(crate) use read_policy::{MessageClassifier, ReadPolicy, Verdict, takes_retry};

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 
-use super::rivals::{Presence, Rival};
+use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
-use crate::state::{Family, State};
+use crate::state::{LaneSet, State};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,9 +28,9 @@ pub(crate) enum Verdict {
 
 /// The other filters that count for one reader.
 #[derive(Clone, Debug)]
-pub(super) struct Rivals {
-    pub(super) list: Arc<[Rival]>,
-    /// Pull consumers can register one filter and pull with another. They are not their own rivals.
+pub(super) struct OtherFilters {
+    pub(super) list: Arc<[OtherFilter]>,
+    /// Pull consumers can register one filter and pull with another. The registered one does not count against them.
     pub(super) registered: Option<Filter>,
     /// The verdict for a message that a running consumer of the reader's consumer group wants.
     pub(super) of_running: Verdict,
@@ -40,11 +40,11 @@ pub(super) struct Rivals {
     pub(super) of_stand_in: Verdict,
 }
 
-impl Rivals {
-    fn verdict_of(&self, rival: &Rival) -> Verdict {
-        match rival.presence {
-            _ if rival.relative.is_some() => self.of_absent,
-            _ if self.registered.as_ref() == Some(&rival.filter) => Verdict::Pass,
+impl OtherFilters {
+    fn verdict_of(&self, other_filter: &OtherFilter) -> Verdict {
+        match other_filter.presence {
+            _ if other_filter.relative.is_some() => self.of_absent,
+            _ if self.registered.as_ref() == Some(&other_filter.filter) => Verdict::Pass,
             Presence::Running => self.of_running,
             Presence::Departed(_) => self.of_absent,
             Presence::StandIn => self.of_stand_in,
@@ -64,8 +64,8 @@ pub(super) enum RetryFilter {
 /// The rules for one read besides the reader's own filter.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadPolicy {
-    pub(super) rivals: Option<Rivals>,
-    /// True for a broadcasting consumer in a family. It gets every message, because nobody could hand one back to it.
+    pub(super) other_filters: Option<OtherFilters>,
+    /// True for a broadcasting consumer in a lane set. It gets every message, because nobody could hand one back to it.
     pub(super) ignores_lanes: bool,
     /// Set for a retry queue, together with the verdict for the retries that the reader does not take.
     pub(super) retries: Option<(RetryFilter, Verdict)>,
@@ -76,12 +76,15 @@ pub(crate) struct ReadPolicy {
 impl ReadPolicy {
     pub(crate) fn none() -> &'static Self {
         static NONE: ReadPolicy =
-            ReadPolicy { rivals: None, ignores_lanes: false, retries: None, defers_below: 0 };
+            ReadPolicy { other_filters: None, ignores_lanes: false, retries: None, defers_below: 0 };
         &NONE
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.rivals.is_none() && self.retries.is_none() && !self.ignores_lanes && self.defers_below == 0
+        self.other_filters.is_none()
+            && self.retries.is_none()
+            && !self.ignores_lanes
+            && self.defers_below == 0
     }
 
     pub(crate) fn ignores_lanes(&self) -> bool {
@@ -111,29 +114,35 @@ pub(crate) fn takes_retry(
 
 /// Everything that decides about the messages of one search.
 #[derive(Clone, Copy)]
-pub(crate) struct Judge<'a> {
+pub(crate) struct MessageClassifier<'a> {
     pub(crate) state: &'a State,
     pub(crate) group: &'a str,
     pub(crate) filter: &'a Filter,
     pub(crate) read_policy: &'a ReadPolicy,
     /// Set if the reader's consumer group shares the queue with lanes or with a base group.
-    pub(crate) family: Option<&'a Family>,
+    pub(crate) lane_set: Option<&'a LaneSet>,
 }
 
-impl Judge<'_> {
+impl MessageClassifier<'_> {
     pub(crate) fn takes_all(&self) -> bool {
-        matches!(self.filter, Filter::All) && self.read_policy.retries.is_none() && self.family.is_none()
+        matches!(self.filter, Filter::All) && self.read_policy.retries.is_none() && self.lane_set.is_none()
     }
 
     /// Returns the verdict that the tags code in a ConsumeQueue unit allows; `None` if the record has to be read.
     pub(crate) fn verdict_by_code(&self, code: i64) -> Option<Verdict> {
-        let is_excluded = |rival: &Rival| rival.filter.match_tags_code(code) == TagsCodeMatch::No;
+        let is_excluded =
+            |other_filter: &OtherFilter| other_filter.filter.match_tags_code(code) == TagsCodeMatch::No;
         match self.filter.match_tags_code(code) {
-            TagsCodeMatch::Yes if self.family.is_none() && self.read_policy.retries.is_none() => {
+            TagsCodeMatch::Yes if self.lane_set.is_none() && self.read_policy.retries.is_none() => {
                 Some(Verdict::Take)
             }
             TagsCodeMatch::No
-                if self.read_policy.rivals.iter().flat_map(|rivals| &*rivals.list).all(is_excluded) =>
+                if self
+                    .read_policy
+                    .other_filters
+                    .iter()
+                    .flat_map(|other_filters| &*other_filters.list)
+                    .all(is_excluded) =>
             {
                 Some(Verdict::Pass)
             }
@@ -145,13 +154,19 @@ impl Judge<'_> {
     pub(crate) fn verdict(&self, bytes: &[u8], work: &mut usize) -> Verdict {
         *work += RECORD_PARSE_COST;
         let Ok(record) = RecordView::parse(bytes) else { return Verdict::Pass };
-        if self.family.is_some_and(|family| family.owner_of(&record, work) != self.group) {
+        if self.lane_set.is_some_and(|lane_set| lane_set.owner_of(&record, work) != self.group) {
             return Verdict::Pass;
         }
         if !self.filter.matches_record(&record, work) {
-            let Some(rivals) = &self.read_policy.rivals else { return Verdict::Pass };
-            let wanting = rivals.list.iter().filter(|rival| rival.wants(self.family, &record, work));
-            return wanting.map(|rival| rivals.verdict_of(rival)).max().unwrap_or(Verdict::Pass);
+            let Some(other_filters) = &self.read_policy.other_filters else { return Verdict::Pass };
+            let wanting = other_filters
+                .list
+                .iter()
+                .filter(|other_filter| other_filter.wants(self.lane_set, &record, work));
+            return wanting
+                .map(|other_filter| other_filters.verdict_of(other_filter))
+                .max()
+                .unwrap_or(Verdict::Pass);
         }
         let Some((retries, otherwise)) = &self.read_policy.retries else { return Verdict::Take };
         let takes = match retries {

@@ -24,7 +24,7 @@ pub(super) async fn begin_added_topics<C: Connection>(
     let since_ms = parts.replica.group().clock().now_ms() - NOTICE_MS_MAX;
     let memory_bytes = parts.memory_bytes;
     for topic in parts.topics_of(group) {
-        let is_added = audience.parties.iter().any(|party| party.get(&topic.name).is_none());
+        let is_added = audience.variants.iter().any(|variant| variant.get(&topic.name).is_none());
         if is_added && parts.clients.starts_at_queue_end(group, &topic.name) {
             let reader = group.to_owned();
             let name = topic.name.clone();

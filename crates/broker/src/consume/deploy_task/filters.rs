@@ -37,19 +37,19 @@ impl<'a> FilterKey<'a> {
     }
 }
 
-fn running_filters(parties: &[Arc<Subscriptions>]) -> BTreeSet<FilterKey<'_>> {
-    let valid = parties.iter().flat_map(|party| party.all()).filter(|own| own.filter.is_ok());
+fn running_filters(variants: &[Arc<Subscriptions>]) -> BTreeSet<FilterKey<'_>> {
+    let valid = variants.iter().flat_map(|variant| variant.all()).filter(|own| own.filter.is_ok());
     valid.map(|own| FilterKey::of_running(&own.data)).collect()
 }
 
-fn disagree_on(parties: &[Arc<Subscriptions>], topic: &str) -> bool {
-    let mut filters = parties.iter().filter_map(|party| party.filter(topic));
+fn disagree_on(variants: &[Arc<Subscriptions>], topic: &str) -> bool {
+    let mut filters = variants.iter().filter_map(|variant| variant.filter(topic));
     filters.next().is_some_and(|first| filters.any(|other| other != first))
 }
 
 /// Tells for each recorded filter whether a running consumer has it. A stand-in runs while a filter of its topic is not recorded.
-pub(super) fn running_flags(filters: &[ContestedFilter], parties: &[Arc<Subscriptions>]) -> Vec<bool> {
-    let running = running_filters(parties);
+pub(super) fn running_flags(filters: &[ContestedFilter], variants: &[Arc<Subscriptions>]) -> Vec<bool> {
+    let running = running_filters(variants);
     let recorded = filters.iter().map(FilterKey::of_recorded).collect();
     let incomplete: BTreeSet<_> = running.difference(&recorded).map(|filter| filter.topic).collect();
     let is_running = |known: &ContestedFilter| match known.is_stand_in() {
@@ -59,21 +59,21 @@ pub(super) fn running_flags(filters: &[ContestedFilter], parties: &[Arc<Subscrip
     filters.iter().map(is_running).collect()
 }
 
-/// Returns the known filters together with the running ones of the same topics, and of the topics on which parties disagree.
+/// Returns the known filters together with the running ones of the same topics, and of the topics on which consumers disagree.
 /// With `keeps_all`, it has those of all topics.
 pub(super) fn contested_filters(
     known: &[ContestedFilter],
-    parties: &[Arc<Subscriptions>],
+    variants: &[Arc<Subscriptions>],
     keeps_all: bool,
 ) -> Vec<ContestedFilter> {
     let recorded: BTreeSet<_> = known.iter().map(FilterKey::of_recorded).collect();
     let recorded_topics: BTreeSet<_> = recorded.iter().map(|filter| filter.topic).collect();
     let is_contested = |topic| {
-        keeps_all && !is_retry_queue(topic) || recorded_topics.contains(topic) || disagree_on(parties, topic)
+        keeps_all && !is_retry_queue(topic) || recorded_topics.contains(topic) || disagree_on(variants, topic)
     };
     let mut filters = known.to_vec();
     let mut bytes: usize = recorded.iter().map(|filter| filter.bytes()).sum();
-    let running = running_filters(parties);
+    let running = running_filters(variants);
     for new in running.difference(&recorded).filter(|new| is_contested(new.topic)) {
         if bytes + new.bytes() <= FILTER_BYTES_MAX {
             bytes += new.bytes();
@@ -90,19 +90,19 @@ pub(super) fn contested_filters(
     filters
 }
 
-/// Removes each departed filter once the consumer group and its family have passed all that was owed to it, and the running filter of a topic
+/// Removes each departed filter once the consumer group and its lane set have passed all that was owed to it, and the running filter of a topic
 /// once it is the only one. With `keeps_last`, the filters that have run last stay.
 pub(super) async fn forget_passed_filters<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     deployment: &mut Deployment,
-    parties: &[Arc<Subscriptions>],
+    variants: &[Arc<Subscriptions>],
     keeps_last: bool,
 ) -> Result<(), Error> {
     let old_ms = parts.replica.group().clock().now_ms() - DEPARTURE_MS_MIN;
     let Deployment { group, filters, .. } = deployment;
     let topics: BTreeSet<_> = filters.iter().map(|known| known.topic.clone()).collect();
     for topic in topics {
-        if keeps_last && parties.iter().all(|party| party.get(&topic).is_none()) {
+        if keeps_last && variants.iter().all(|variant| variant.get(&topic).is_none()) {
             continue;
         }
         let end_of = |known: &ContestedFilter| {
@@ -110,18 +110,18 @@ pub(super) async fn forget_passed_filters<C: Connection>(
             Some(left.physical_offset)
         };
         for end in BTreeSet::from_iter(filters.iter().filter_map(end_of)) {
-            if !parts.family_has_passed(group, &topic, end).await? {
+            if !parts.lane_set_has_passed(group, &topic, end).await? {
                 break;
             }
             filters.retain(|known| end_of(known) != Some(end));
         }
     }
     if !keeps_last {
-        let running = running_flags(filters, parties);
+        let running = running_flags(filters, variants);
         let unsettled = filters
             .iter()
             .zip(running)
-            .filter(|(known, is_running)| !is_running || disagree_on(parties, &known.topic));
+            .filter(|(known, is_running)| !is_running || disagree_on(variants, &known.topic));
         let unsettled: BTreeSet<_> = unsettled.map(|(known, _)| known.topic.clone()).collect();
         filters.retain(|known| unsettled.contains(&known.topic));
     }

@@ -1,4 +1,4 @@
-//! Defers the messages of a family that their owner will not read: those of an ended lane, and those in a topic to which only
+//! Defers the messages of a lane set that their owner will not read: those of an ended lane, and those in a topic to which only
 //! other members subscribe.
 //!
 //! The owner of a message never changes. The deploy task passes over the messages in the owner's place and defers them, and
@@ -14,14 +14,14 @@ use raftmq_raft::{Change, Purpose};
 use super::parts::DeployTaskParts;
 use super::release::Takers;
 use crate::clients::Connection;
-use crate::consume::deploy::{DeliveryControl, Rival};
+use crate::consume::deploy::{DeliveryControl, OtherFilter};
 use crate::consume::owed::{MESSAGES_PER_ENTRY_MAX, Retries, topics_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 use crate::state::{
-    Deferred, DeferredCommand, Family, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
+    Deferred, DeferredCommand, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
 };
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
@@ -36,7 +36,7 @@ pub(super) async fn hand_back<C: Connection>(
     let deferred = state.deferred.of_group(lane);
     let mut has_more = false;
     for topic in topics_of(parts.replica, lane).into_iter().filter(|topic| *topic != dlq_topic(lane)) {
-        let is_needed = state.lanes.family_of(lane).is_some()
+        let is_needed = state.lanes.lane_set_of(lane).is_some()
             || is_retry_queue_of(lane, &topic)
             || deferred.iter().any(|(queue, _)| queue.topic == topic);
         if is_needed {
@@ -78,35 +78,38 @@ fn find_owed(
     let state = retries.replica.state();
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
     let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
-    let family = state.lanes.family_of(&queue.group);
+    let lane_set = state.lanes.lane_set_of(&queue.group);
     let has_ended = state.groups.get(&queue.group).is_some_and(|group| group.is_ended_lane());
-    let own_end = match family.as_ref().and_then(|family| family.end_of(&queue.group)) {
+    let own_end = match lane_set.as_ref().and_then(|lane_set| lane_set.end_of(&queue.group)) {
         Some(end) if !is_retry => reader.offset_from(end)?.min(unread.end),
-        None if !is_retry && family.is_none() => unread.start,
+        None if !is_retry && lane_set.is_none() => unread.start,
         _ => unread.end,
     };
     // A message that no known filter matches is passed for good, so the filters of the base group have to be known first.
     if has_ended && !is_retry && unread.start < own_end && !takers.are_complete(state) {
         return Ok((Vec::new(), unread.start));
     }
-    let rivals = delivery_control.rivals(&queue.group, &queue.topic);
-    let is_wanted = |family: &Family, record: &RecordView<'_>| {
+    let other_filters = delivery_control.other_filters(&queue.group, &queue.topic);
+    let is_wanted = |lane_set: &LaneSet, record: &RecordView<'_>| {
         // The owner's own filters count even after their consumers have left, because a rollback brings them back.
-        let counts = |rival: &&Rival| {
-            rival.relative.as_ref().is_none_or(|other| family.counts_filter_of(other, record, &mut 0))
+        let counts = |other_filter: &&OtherFilter| {
+            other_filter
+                .relative
+                .as_ref()
+                .is_none_or(|other| lane_set.counts_filter_of(other, record, &mut 0))
         };
-        let counting = rivals.iter().filter(counts).map(|rival| &rival.filter);
+        let counting = other_filters.iter().filter(counts).map(|other_filter| &other_filter.filter);
         let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
-        let is_base_unknown =
-            family.base == queue.group && rivals.iter().all(|rival| rival.relative.is_some());
+        let is_base_unknown = lane_set.base == queue.group
+            && other_filters.iter().all(|other_filter| other_filter.relative.is_some());
         is_base_unknown
             || filters.peek().is_none()
             || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
     let is_owed = |record: RecordView<'_>| match is_retry {
         true => addressee(&record) == Some(&queue.group),
-        false => family.as_ref().is_some_and(|family| {
-            family.owner_of(&record, &mut 0) == queue.group && is_wanted(family, &record)
+        false => lane_set.as_ref().is_some_and(|lane_set| {
+            lane_set.owner_of(&record, &mut 0) == queue.group && is_wanted(lane_set, &record)
         }),
     };
     let end =

@@ -1,5 +1,5 @@
 //! The deploy task's work for lanes: it gives them their offsets, ends those that are idle, serves the topics that only
-//! some members of a family read, and forgets their old rules.
+//! some members of a lane set read, and forgets their old rules.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::parts::DeployTaskParts;
 use super::take_over::{take_dead_letters, take_deferred};
 use crate::clients::Connection;
 use crate::clients::readers::Protocol;
-use crate::consume::deploy::{Presence, Rival};
+use crate::consume::deploy::{OtherFilter, Presence};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::{Disuse, GroupChange};
@@ -23,20 +23,20 @@ use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
 use crate::state::{
-    ContestedFilter, Departure, Deployments, Family, LaneCommand, Lanes, NamedCommand, SubscriptionGroup,
+    ContestedFilter, Departure, Deployments, LaneCommand, LaneSet, Lanes, NamedCommand, SubscriptionGroup,
     Topic,
 };
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
 const LAST_COMMIT_WAIT: Duration = Duration::from_secs(6);
-/// A lane that has left its family can only get a late retry, so a round looks at just this many such lanes.
+/// A lane that has left its lane set can only get a late retry, so a round looks at just this many such lanes.
 const SPENT_LANES_PER_ROUND: usize = 16;
 
 /// The deploy task's memory of lanes during one term.
 pub(super) struct LaneKeeper {
     /// The versions of the tables of consumer groups and of lanes from which the two lists were made.
     versions: Option<[u64; 2]>,
-    in_families: Vec<Arc<SubscriptionGroup>>,
+    in_lane_sets: Vec<Arc<SubscriptionGroup>>,
     /// The other lanes, in the order of their next turns.
     spent: VecDeque<Arc<SubscriptionGroup>>,
     /// For each lane, the time until which it has had consumers, or the time at which it was found to have ended.
@@ -49,11 +49,12 @@ pub(super) struct LaneKeeper {
 
 impl LaneKeeper {
     pub(super) fn new(replica: &Replica) -> Self {
-        let families = replica.state().lanes.all();
-        let inherited = Inherited::new(families.iter().flat_map(|family| family.lanes()).map(str::to_owned));
+        let lane_sets = replica.state().lanes.all();
+        let inherited =
+            Inherited::new(lane_sets.iter().flat_map(|lane_set| lane_set.lanes()).map(str::to_owned));
         Self {
             versions: None,
-            in_families: Vec::new(),
+            in_lane_sets: Vec::new(),
             spent: VecDeque::new(),
             used_at: BTreeMap::new(),
             inherited,
@@ -72,14 +73,14 @@ impl LaneKeeper {
             self.used_at.retain(|(name, _), _| lanes.binary_search_by(|lane| lane.name.cmp(name)).is_ok());
             let next = self.spent.front().cloned();
             let spent: Vec<_>;
-            (self.in_families, spent) =
-                lanes.into_iter().partition(|lane| state.lanes.family_of(&lane.name).is_some());
+            (self.in_lane_sets, spent) =
+                lanes.into_iter().partition(|lane| state.lanes.lane_set_of(&lane.name).is_some());
             self.spent = spent.into();
             self.spent
                 .rotate_left(next.map_or(0, |next| self.spent.partition_point(|lane| lane.name < next.name)));
         }
         let count = self.spent.len().min(SPENT_LANES_PER_ROUND);
-        let due = self.in_families.iter().chain(self.spent.range(..count)).cloned().collect();
+        let due = self.in_lane_sets.iter().chain(self.spent.range(..count)).cloned().collect();
         self.spent.rotate_left(count);
         due
     }
@@ -93,8 +94,8 @@ impl LaneKeeper {
     ) -> Result<bool, Error> {
         let Some(lane) = group.lane() else { return Ok(false) };
         let name = &group.name;
-        let family = parts.replica.state().lanes.family_of(name);
-        let topics = family.as_ref().map(|_| topics_of_lane(parts, lane.base, name)).unwrap_or_default();
+        let lane_set = parts.replica.state().lanes.lane_set_of(name);
+        let topics = lane_set.as_ref().map(|_| topics_of_lane(parts, lane.base, name)).unwrap_or_default();
         for topic in &topics {
             begin_at_lane(parts, leadership, name, name, topic).await?;
         }
@@ -105,7 +106,7 @@ impl LaneKeeper {
                 return Ok(false);
             }
             // Earlier dead letters are those of a deleted lane with the same name.
-            if let Some(dead_letters) = family.and(parts.replica.state().topics.get(&dlq_topic(name))) {
+            if let Some(dead_letters) = lane_set.and(parts.replica.state().topics.get(&dlq_topic(name))) {
                 begin_at_lane(parts, leadership, name, name, &dead_letters).await?;
             }
             let has_more = Box::pin(hand_back(parts, leadership, name, lane.base)).await?;
@@ -146,10 +147,11 @@ fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, to
     let is_read = [Protocol::Pull, Protocol::Pop]
         .into_iter()
         .any(|protocol| parts.offsets.readers.reads(protocol, member, topic));
-    let rivals = parts.delivery_control.rivals(member, topic);
-    let has_left =
-        |rival: &Rival| rival.relative.is_some() || matches!(rival.presence, Presence::Departed(_));
-    is_known && !is_read && rivals.iter().all(has_left)
+    let other_filters = parts.delivery_control.other_filters(member, topic);
+    let has_left = |other_filter: &OtherFilter| {
+        other_filter.relative.is_some() || matches!(other_filter.presence, Presence::Departed(_))
+    };
+    is_known && !is_read && other_filters.iter().all(has_left)
 }
 
 /// Defers the next messages that running members own in topics to which only other members subscribe. Returns true if more
@@ -157,10 +159,10 @@ fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, to
 pub(super) async fn serve_unread_topics<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
-    family: &Family,
+    lane_set: &LaneSet,
 ) -> Result<bool, Error> {
-    let base = &family.base;
-    for lane in family.sharers().filter(|member| member != base).collect::<Vec<_>>() {
+    let base = &lane_set.base;
+    for lane in lane_set.sharers().filter(|member| member != base).collect::<Vec<_>>() {
         // Any other start position is one that only a consumer of the base group can choose.
         for topic in parts.topics_of(lane) {
             let starts_at_first = parts.clients.starts_at_first_message(lane, &topic.name);
@@ -171,11 +173,11 @@ pub(super) async fn serve_unread_topics<C: Connection>(
         }
     }
     let mut has_more = false;
-    for member in [base.as_str()].into_iter().chain(family.running_lanes()).collect::<Vec<_>>() {
+    for member in [base.as_str()].into_iter().chain(lane_set.running_lanes()).collect::<Vec<_>>() {
         for topic in parts.topics_of(member) {
             let name = &topic.name;
             if leaves_unread(parts, member, name)
-                && parts.delivery_control.is_wanted_by_relatives(family, member, name)
+                && parts.delivery_control.is_wanted_by_relatives(lane_set, member, name)
             {
                 has_more |= Box::pin(pass_unread_topic(parts, leadership, member, name)).await?;
             }
@@ -232,41 +234,41 @@ async fn begin_at_lane<C: Connection>(
     parts.begin_queues(leadership, member, topic, start).await
 }
 
-/// Lets the table forget the next ended lane or old rule of a family, once the whole family has passed its messages. Returns true
+/// Lets the table forget the next ended lane or old rule of a lane set, once the whole lane set has passed its messages. Returns true
 /// if it has forgotten something.
 pub(super) async fn forget_passed_rules<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
-    family: &Family,
+    lane_set: &LaneSet,
 ) -> Result<bool, Error> {
-    let Some(before) = family.next_to_forget() else { return Ok(false) };
-    for member in family.members().collect::<Vec<_>>() {
-        let is_running = family.end_of(member).is_none();
-        for topic in if member == family.base {
+    let Some(before) = lane_set.next_to_forget() else { return Ok(false) };
+    for member in lane_set.members().collect::<Vec<_>>() {
+        let is_running = lane_set.end_of(member).is_none();
+        for topic in if member == lane_set.base {
             parts.topics_of(member)
         } else {
-            topics_of_lane(parts, &family.base, member)
+            topics_of_lane(parts, &lane_set.base, member)
         } {
-            // A topic that the whole family has dropped would hold the lane for good.
+            // A topic that the whole lane set has dropped would hold the lane for good.
             let is_dropped = is_running
                 && leaves_unread(parts, member, &topic.name)
-                && !parts.delivery_control.is_wanted_by_relatives(family, member, &topic.name);
+                && !parts.delivery_control.is_wanted_by_relatives(lane_set, member, &topic.name);
             if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
                 return Ok(false);
             }
         }
     }
     let forgotten: Vec<_> =
-        family.lanes().filter(|lane| family.end_of(lane).is_some_and(|end| end <= before)).collect();
+        lane_set.lanes().filter(|lane| lane_set.end_of(lane).is_some_and(|end| end <= before)).collect();
     for lane in forgotten {
         // Only the rules tell which dead letters are those of this lane.
         let dead_letters = parts.retries.queues_of(lane, &dlq_topic(lane));
         if dead_letters.iter().any(|queue| !parts.retries.unread(queue).is_empty())
-            || !Box::pin(take_deferred(parts, leadership, lane, &family.base)).await?
+            || !Box::pin(take_deferred(parts, leadership, lane, &lane_set.base)).await?
         {
             return Ok(false);
         }
     }
-    let command = LaneCommand::Forget { base: family.base.clone(), before };
+    let command = LaneCommand::Forget { base: lane_set.base.clone(), before };
     leadership.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)
 }

@@ -74,16 +74,16 @@ impl<C: Connection> DeployTaskParts<'_, C> {
         self.replica.read(read).await?.map_err(|error: StoreError| error.into())
     }
 
-    /// Like [`Self::has_passed`], for a consumer group and those members of its family that have begun the topic.
-    pub(super) async fn family_has_passed(
+    /// Like [`Self::has_passed`], for a consumer group and those members of its lane set that have begun the topic.
+    pub(super) async fn lane_set_has_passed(
         &self,
         group: &str,
         topic: &str,
         physical_offset: u64,
     ) -> Result<bool, Error> {
         let state = self.replica.state();
-        let family = state.lanes.family_of(group);
-        let others = family.iter().flat_map(|family| family.members());
+        let lane_set = state.lanes.lane_set_of(group);
+        let others = lane_set.iter().flat_map(|lane_set| lane_set.members());
         let others: Vec<_> =
             others.filter(|other| *other != group && state.offsets.has_begun(other, topic)).collect();
         for member in others {

@@ -1,5 +1,5 @@
 //! Delivers deferred messages as retries, as soon as every consumer that could get such a retry would take it. Those of
-//! an ended lane go to its base group, and those to which their owner does not subscribe go to a member of its family that does.
+//! an ended lane go to its base group, and those to which their owner does not subscribe go to a member of its lane set that does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use crate::leader::{Entry, Leadership};
 use crate::produce::send::origin_topic;
 use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_names::{Pair, is_retry_queue, is_retry_queue_of};
+use crate::queue::retry_names::{GroupTopic, is_retry_queue, is_retry_queue_of};
 use crate::replica::Replica;
-use crate::state::{Deferred, DeferredCommand, Family, PopQueue, State};
+use crate::state::{Deferred, DeferredCommand, LaneSet, PopQueue, State};
 
 /// The running consumers of a consumer group that can get retries.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Takers {
     group: String,
-    parties: Arc<[Arc<Subscriptions>]>,
-    /// The topics that are popped now, each with the filter of its last pop unless a party has registered that filter. So
+    variants: Arc<[Arc<Subscriptions>]>,
+    /// The topics that are popped now, each with the filter of its last pop unless a consumer has registered that filter. So
     /// versions that pop in turns change nothing here.
     pops: BTreeMap<String, Option<Filter>>,
 }
@@ -36,38 +36,38 @@ pub(super) struct Takers {
 impl Takers {
     pub(super) fn of<C: Connection>(parts: &DeployTaskParts<'_, C>, group: &str) -> Self {
         let audience = parts.clients.audience(group, None).filter(|audience| !audience.is_broadcasting());
-        let parties = audience.map(|audience| audience.parties).unwrap_or_default();
+        let variants = audience.map(|audience| audience.variants).unwrap_or_default();
         let unregistered = |(topic, filter): (String, Filter)| {
-            let is_registered = parties.iter().any(|party| party.filter(&topic) == Some(&filter));
+            let is_registered = variants.iter().any(|variant| variant.filter(&topic) == Some(&filter));
             (topic, (!is_registered).then_some(filter))
         };
         let pops = parts.offsets.readers.pop_filters(group).into_iter().map(unregistered).collect();
-        Self { group: group.to_owned(), parties, pops }
+        Self { group: group.to_owned(), variants, pops }
     }
 
     /// Returns false if there are no consumers, or if the log has a disagreement of which this leader knows only one side yet.
     pub(super) fn are_complete(&self, state: &State) -> bool {
         let disagree =
             state.deployments.get(&self.group).is_some_and(|known| known.disagreeing_since_ms.is_some());
-        !self.is_empty() && (self.parties.len() > 1 || !disagree)
+        !self.is_empty() && (self.variants.len() > 1 || !disagree)
     }
 
     fn is_empty(&self) -> bool {
-        self.parties.is_empty() && self.pops.is_empty()
+        self.variants.is_empty() && self.pops.is_empty()
     }
 
     /// Returns the filters with which the consumers read a topic.
     pub(super) fn filters_of(&self, topic: &str) -> impl Iterator<Item = &Filter> {
-        self.parties
+        self.variants
             .iter()
-            .filter_map(move |party| party.filter(topic))
+            .filter_map(move |variant| variant.filter(topic))
             .chain(self.pops.get(topic).into_iter().flatten())
     }
 
     /// Returns the queue from which the consumers read the retries of a topic.
     fn retry_queue(&self, retries: &Retries, topic: &str) -> String {
         match self.pops.contains_key(topic) {
-            true => retries.queue_for(Pair { group: &self.group, topic }),
+            true => retries.queue_for(GroupTopic { group: &self.group, topic }),
             false => retry_topic(&self.group),
         }
     }
@@ -86,7 +86,8 @@ impl Takers {
             self.filters_of(origin).all(matches)
         } else {
             let pulled = retry_topic(&self.group);
-            let mut pullers = self.parties.iter().filter(|party| party.get(&pulled).is_some()).peekable();
+            let mut pullers =
+                self.variants.iter().filter(|variant| variant.get(&pulled).is_some()).peekable();
             // A subscription is the proof that a consumer may read a topic, unless its own consumer group has failed there.
             let is_own_retry = queue.group == self.group && is_retry_queue_of(&queue.group, &queue.topic);
             pullers.peek().is_some()
@@ -129,11 +130,11 @@ struct Recipient {
     in_place_of: Option<FirstChoice>,
 }
 
-/// The member of a family that should get a deferred message: its holder, or the base group if that is an ended lane.
+/// The member of a lane set that should get a deferred message: its holder, or the base group if that is an ended lane.
 #[derive(Clone)]
 struct FirstChoice {
     name: String,
-    family: Arc<Family>,
+    lane_set: Arc<LaneSet>,
 }
 
 /// Remembers during one term which deferred messages need not be read again, by their holder and their recipient.
@@ -161,9 +162,9 @@ impl Releases {
         let heir = settings.lane().filter(|lane| lane.has_ended).map(|lane| lane.base);
         let first = heir.unwrap_or(group);
         let mut recipients = vec![Recipient { name: first.to_owned(), in_place_of: None }];
-        if let Some(family) = state.lanes.family_of(first) {
-            let others = family.sharers().filter(|other| *other != first);
-            let first = FirstChoice { name: first.to_owned(), family: family.clone() };
+        if let Some(lane_set) = state.lanes.lane_set_of(first) {
+            let others = lane_set.sharers().filter(|other| *other != first);
+            let first = FirstChoice { name: first.to_owned(), lane_set: lane_set.clone() };
             recipients.extend(
                 others.map(|name| Recipient { name: name.to_owned(), in_place_of: Some(first.clone()) }),
             );
@@ -244,7 +245,7 @@ impl Progress {
             let choose = move |retries: &Retries, replica: &Replica, record: &RecordView<'_>| {
                 let is_fenced = first
                     .as_ref()
-                    .is_some_and(|first| !may_go_to_relative(&first.family, &first.name, &source, record));
+                    .is_some_and(|first| !may_go_to_relative(&first.lane_set, &first.name, &source, record));
                 let mut filters = preferred.get(origin_of(&source, record)).into_iter().flatten();
                 match is_fenced || filters.any(|filter| filter.matches_record(record, &mut 0)) {
                     true => Choice::Keep,

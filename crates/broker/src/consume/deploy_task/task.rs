@@ -56,14 +56,14 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     finish(&lane.name, Box::pin(keeper.advance(parts, &mut leadership, &lane)).await);
                 }
                 parts.groups.unused_lanes.replace(std::mem::take(&mut keeper.unused));
-                for family in parts.replica.state().lanes.all() {
+                for lane_set in parts.replica.state().lanes.all() {
                     finish(
-                        &family.base,
-                        Box::pin(serve_unread_topics(parts, &mut leadership, &family)).await,
+                        &lane_set.base,
+                        Box::pin(serve_unread_topics(parts, &mut leadership, &lane_set)).await,
                     );
                     finish(
-                        &family.base,
-                        Box::pin(forget_passed_rules(parts, &mut leadership, &family)).await,
+                        &lane_set.base,
+                        Box::pin(forget_passed_rules(parts, &mut leadership, &lane_set)).await,
                     );
                 }
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));

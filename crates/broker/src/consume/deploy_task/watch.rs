@@ -76,7 +76,7 @@ impl Watch {
         let mut groups = parts.clients.disagreeing_groups();
         groups.extend(state.deployments.all().iter().map(|known| known.group.clone()));
         groups.extend(self.draining.1.iter().cloned());
-        groups.extend(state.lanes.all().iter().flat_map(|family| family.members()).map(str::to_owned));
+        groups.extend(state.lanes.all().iter().flat_map(|lane_set| lane_set.members()).map(str::to_owned));
         self.since.retain(|group, _| groups.contains(group));
         groups
     }
@@ -102,19 +102,19 @@ impl Watch {
             let mut clocks =
                 Clocks { earlier: self.since.remove(name).unwrap_or_default(), present: BTreeMap::new() };
             let knows_all = self.inherited.knows_consumers_of(name);
-            let parties = audience.as_ref().map_or(&[][..], |audience| &audience.parties);
+            let variants = audience.as_ref().map_or(&[][..], |audience| &audience.variants);
             let now_ms = parts.replica.group().clock().now_ms();
             let since_ms = before.disagreeing_since_ms;
             after.disagreeing_since_ms =
-                if parties.len() > 1 { since_ms.or(Some(now_ms)) } else { since_ms.filter(|_| !knows_all) };
-            // The filters of a member count for its whole family, also while all its consumers are away.
-            let keeps_filters = state.lanes.family_of(name).is_some();
+                if variants.len() > 1 { since_ms.or(Some(now_ms)) } else { since_ms.filter(|_| !knows_all) };
+            // The filters of a member count for its whole lane set, also while all its consumers are away.
+            let keeps_filters = state.lanes.lane_set_of(name).is_some();
             // A broadcasting consumer may only be the first of its consumer group to register with a new leader.
             let has_only_broadcasters = is_broadcasting && knows_all;
             if !has_only_broadcasters && (keeps_filters || !group.is_ended_lane()) {
-                after.filters = contested_filters(&before.filters, parties, keeps_filters);
-                if !keeps_filters || !parties.is_empty() {
-                    note_departures(parts.replica, &mut after.filters, parties, &mut clocks, knows_all);
+                after.filters = contested_filters(&before.filters, variants, keeps_filters);
+                if !keeps_filters || !variants.is_empty() {
+                    note_departures(parts.replica, &mut after.filters, variants, &mut clocks, knows_all);
                 }
             }
             for id in group.draining() {
@@ -127,7 +127,7 @@ impl Watch {
             }
             after.drained.sort_unstable();
             self.since.insert(name.to_owned(), clocks.present);
-            forget_passed_filters(parts, &mut after, parties, keeps_filters).await?;
+            forget_passed_filters(parts, &mut after, variants, keeps_filters).await?;
         }
         let command = match after.is_over() {
             true => state.deployments.has(name).then(|| NamedCommand::Delete { name: name.to_owned() }),
@@ -139,7 +139,7 @@ impl Watch {
                 .in_time()
                 .await?;
         }
-        match audience.filter(|audience| !is_broadcasting && audience.parties.len() > 1) {
+        match audience.filter(|audience| !is_broadcasting && audience.variants.len() > 1) {
             Some(audience) if !state.groups.get(name).is_some_and(|group| group.is_ended_lane()) => {
                 begin_added_topics(parts, leadership, name, &audience).await
             }
@@ -174,11 +174,11 @@ impl Watch {
 fn note_departures(
     replica: &Replica,
     filters: &mut [ContestedFilter],
-    parties: &[Arc<Subscriptions>],
+    variants: &[Arc<Subscriptions>],
     clocks: &mut Clocks,
     knows_all: bool,
 ) {
-    let running = running_flags(filters, parties);
+    let running = running_flags(filters, variants);
     for (known, is_running) in filters.iter_mut().zip(running) {
         if is_running {
             known.departure = None;

@@ -8,7 +8,7 @@ use super::retries::Retries;
 use crate::counters::tasks::TaskStep;
 use crate::error::Error;
 use crate::leader::Leadership;
-use crate::queue::retry_names::{Pair, possible_pairs};
+use crate::queue::retry_names::{GroupTopic, possible_pairs};
 use crate::queue::retry_queues::is_shared;
 use crate::state::PopQueue;
 
@@ -78,7 +78,7 @@ impl Retries {
         let mut orphans = Vec::new();
         for stored in state.topics.all() {
             let name = &stored.name;
-            for Pair { group, topic } in possible_pairs(name) {
+            for GroupTopic { group, topic } in possible_pairs(name) {
                 let is_owed = state.offsets.has_begun(group, topic);
                 if state.offsets.has_begun(group, name) || !is_owed && is_shared(state, group, name) {
                     continue;

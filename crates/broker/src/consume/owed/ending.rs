@@ -13,7 +13,7 @@ use crate::consume::skips::{SPANS_MAX, spans_of, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_queues::{Pair, is_shared, popped_topic, popping_owners, retry_queue_count};
+use crate::queue::retry_queues::{GroupTopic, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, Named, NamedCommand, OffsetCommand, OffsetCommit,
     Offsets, PopCommand, PopQueue, Pops, RetryCutoff, RetryCutoffs, SkipCause,
@@ -106,9 +106,9 @@ impl Retries {
     pub(crate) async fn skip(
         self: &Arc<Self>,
         lock: &CopyLock<'_>,
-        pair: Pair<'_>,
+        pair: GroupTopic<'_>,
     ) -> Result<Vec<OffsetCommit>, Error> {
-        let Pair { group, topic } = pair;
+        let GroupTopic { group, topic } = pair;
         self.cancel_waiting(lock, group, Some(topic)).await?;
         self.discard_deferred(lock, group, Some(topic)).await?;
         let popped = pair.queues(self.replica.state());
@@ -217,7 +217,7 @@ impl Retries {
     ///
     /// # Errors
     /// A message cannot be read.
-    pub fn count_sent_back(&self, Pair { group, topic }: Pair<'_>) -> Result<u64, Error> {
+    pub fn count_sent_back(&self, GroupTopic { group, topic }: GroupTopic<'_>) -> Result<u64, Error> {
         let mut count = self.count_waiting(group, Some(topic))?;
         for queue in self.queues_of(group, &retry_topic(group)) {
             let deferred = self.replica.state().deferred.get(group, &queue.topic, queue.queue_id);

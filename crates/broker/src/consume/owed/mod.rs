@@ -5,8 +5,8 @@
 //! |---|---|
 //! | `backlog` | the topics of a group, and its unconsumed messages in one queue |
 //! | `children`, `light` | the same for lite topics, and for light queues |
-//! | `fate` | the state of one message for one group |
-//! | `passage` | whether a passed message was consumed, filtered out or skipped |
+//! | `consume_state` | the state of one message for one group |
+//! | `pass_reason` | whether a passed message was consumed, filtered out or skipped |
 //! | `retries` | opens retry queues, and copies messages between them |
 //! | `redelivery` | copies messages into the retry queue of any consumer group |
 //! | `inheritance` | gives one consumer group the retries of another |
@@ -17,11 +17,11 @@
 mod adoption;
 mod backlog;
 mod children;
+mod consume_state;
 mod ending;
-mod fate;
 mod inheritance;
 mod light;
-mod passage;
+mod pass_reason;
 mod redelivery;
 mod retries;
 mod routing;
@@ -29,11 +29,14 @@ mod routing;
 pub use backlog::Backlog;
 pub(crate) use backlog::{for_each_topic, topics_of};
 pub use children::{ChildBacklog, LiteLag, child_backlogs, is_bound, is_owed};
-pub(crate) use fate::newest_copy_at;
-pub use fate::{Fate, fate_of, is_copy_for, lease_of, lite_place, topic_of_child_copies, topics_of_copies};
+pub(crate) use consume_state::newest_copy_at;
+pub use consume_state::{
+    ConsumeState, consume_state_of, is_copy_for, lease_of, lite_place, topic_of_child_copies,
+    topics_of_copies,
+};
 pub(crate) use light::{for_each_light_backlog, light_lags};
 pub use light::{light_backlog, light_backlogs, light_readers};
-pub use passage::Passage;
-pub(crate) use passage::passage_of;
+pub use pass_reason::PassReason;
+pub(crate) use pass_reason::pass_reason_of;
 pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, may_go_to_relative, origin_of};
 pub use retries::Retries;

@@ -15,7 +15,7 @@ use crate::produce::send::{FailedDelivery, origin_topic};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
 use crate::replica::Replica;
-use crate::state::{Family, PopQueue};
+use crate::state::{LaneSet, PopQueue};
 
 /// One entry deals with at most this many messages.
 pub(crate) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
@@ -49,17 +49,17 @@ pub(crate) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a
     }
 }
 
-/// Returns true if a deferred message may go to another member of a family than `first`, which should get it. A retry stays with
+/// Returns true if a deferred message may go to another member of a lane set than `first`, which should get it. A retry stays with
 /// a running member that has failed it.
 pub(crate) fn may_go_to_relative(
-    family: &Family,
+    lane_set: &LaneSet,
     first: &str,
     queue: &PopQueue,
     record: &RecordView<'_>,
 ) -> bool {
     let has_failed =
         queue.group == first && is_retry_queue_of(first, &queue.topic) && record.reconsume_times() > 0;
-    !has_failed && family.may_pass_on(first, record)
+    !has_failed && lane_set.may_pass_on(first, record)
 }
 
 impl Redelivery {

@@ -18,7 +18,7 @@ use crate::metadata::TopicRegistry;
 use crate::produce::send::{FailedDelivery, SendEncoder};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_queues::{Pair, addressee, is_retry_queue, retry_queue_count};
+use crate::queue::retry_queues::{GroupTopic, addressee, is_retry_queue, retry_queue_count};
 use crate::replica::Replica;
 use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
 
@@ -74,7 +74,7 @@ impl Retries {
     }
 
     /// Returns the queue for a pair's next retry.
-    pub(crate) fn queue_for(&self, pair: Pair<'_>) -> String {
+    pub(crate) fn queue_for(&self, pair: GroupTopic<'_>) -> String {
         let state = self.replica.state();
         let usual = pair.usual_name();
         if !self.is_upgraded() {
@@ -89,7 +89,7 @@ impl Retries {
     /// its offsets in the same change and whatever `max_offsets` says, because they are the proof that it is
     /// owed these messages.
     pub(crate) async fn open(&self, group: &str, name: &str, queue_id: u32) -> Result<(), Error> {
-        let is_new = Pair::of_queue(group, name).is_some()
+        let is_new = GroupTopic::of_queue(group, name).is_some()
             && retry_queue_count(self.replica.state(), group, name) <= queue_id;
         let start = is_new.then(|| start_command(group, name, (0..=queue_id).map(|id| (id, 0)).collect()));
         self.topics.create_topic_for_copies(name, queue_id + 1, start).await
@@ -209,7 +209,7 @@ impl Retries {
             Destination::Pulled { except: Some(except) } if topic == Some(except) => None,
             Destination::Pulled { .. } => Some(retry_topic(group)),
             Destination::Popped => Some(match topic.filter(can_be_popped) {
-                Some(topic) => self.queue_for(Pair { group, topic }),
+                Some(topic) => self.queue_for(GroupTopic { group, topic }),
                 None => dlq_topic(group),
             }),
         }
@@ -235,7 +235,7 @@ impl Retries {
 /// Returns the topic in which a group has first got a retried message. A retry names the producer's topic,
 /// even if the group has read the message among the dead letters of another group.
 pub(super) fn consumed_topic(state: &State, group: &str, retry: &RecordView<'_>) -> Option<String> {
-    if let Some(pair) = Pair::of_retry(retry) {
+    if let Some(pair) = GroupTopic::of_retry(retry) {
         return Some(pair.topic.to_owned());
     }
     let named = retry.property(names::RETRY_TOPIC)?;

@@ -15,7 +15,7 @@ use crate::clients::readers::{GroupReads, Protocol};
 use crate::counters::tasks::Task;
 use crate::error::Error;
 use crate::leader::{Entry, LeaderTask, Leadership, MessageEntry};
-use crate::queue::retry_queues::Pair;
+use crate::queue::retry_queues::GroupTopic;
 use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops};
 
 const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ impl Retries {
             moves.extend(with_retries.map(|queue| (queue, to.clone())));
         };
         for topic in reads.topics() {
-            let pair = Pair { group, topic };
+            let pair = GroupTopic { group, topic };
             // The Java client pulls a pair's queue by itself after a change of the request mode.
             for name in pair.queues(self.replica.state()).filter(|name| !reads.has(Protocol::Pull, name)) {
                 if pulls_retries && !reads.has(Protocol::Pop, topic) {

@@ -13,7 +13,7 @@ use super::request::FREE_INTERRUPTIONS_MAX;
 use crate::consume::owed::Retries;
 use crate::produce::send::{FailedDelivery, MessageCopy};
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_queues::{Pair, popped_topic};
+use crate::queue::retry_queues::{GroupTopic, popped_topic};
 use crate::replica::Replica;
 use crate::state::{LeaseTerms, PopQueue, QueueLeases, SubscriptionGroup};
 
@@ -144,7 +144,7 @@ impl Ended {
             );
             return Ok(None);
         };
-        let pair = Pair { group, topic: popped_topic(group, topic) };
+        let pair = GroupTopic { group, topic: popped_topic(group, topic) };
         let mut delivery = if pair.topic == topic {
             FailedDelivery {
                 group,

@@ -19,7 +19,7 @@ use super::ready_children::ReadyChildren;
 use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, StartAt};
 use super::waiting::Subscription;
 use crate::clients::locks::QueueLockManager;
-use crate::consume::deploy::{DeliveryControl, Judge, ReadPolicy, Reading, Verdict};
+use crate::consume::deploy::{DeliveryControl, MessageClassifier, ReadPolicy, Reading, Verdict};
 use crate::consume::offsets::{PendingOffsets, initial_offset};
 use crate::consume::pull::{ColdRead, PullStatus, QueueSearch, Reach, ScanResult, find, readable_topic};
 use crate::error::{ChildError, Error, LimitReached};
@@ -31,7 +31,7 @@ use crate::produce::send::FailedDelivery;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
 use crate::queue::queues::QueueLookup;
-use crate::queue::retry_queues::{Pair, retry_queue_count};
+use crate::queue::retry_queues::{GroupTopic, retry_queue_count};
 use crate::queue::sources::Obstacle;
 use crate::replica::Replica;
 use crate::state::{
@@ -195,7 +195,8 @@ impl<'a> SubscriptionPlan<'a> {
         Subscription { topic, group, .. }: &'a Subscription,
         loaded: Option<Source>,
     ) -> Self {
-        let retry_topic = Pair { group, topic }.queues(sources.replica.state()).next().unwrap_or_default();
+        let retry_topic =
+            GroupTopic { group, topic }.queues(sources.replica.state()).next().unwrap_or_default();
         Self {
             sources,
             round,
@@ -578,9 +579,14 @@ impl<'a> SubscriptionPlan<'a> {
     /// Returns true if a message in flight has to wait for another consumer, because only that one's filter matches it.
     fn is_for_others(&self, collection: &Collection<'_>, read_policy: &ReadPolicy, record: &[u8]) -> bool {
         let state = self.sources.replica.state();
-        let judge =
-            Judge { state, group: self.group, filter: &collection.receive.filter, read_policy, family: None };
-        !read_policy.is_empty() && judge.verdict(record, &mut 0) == Verdict::Wait
+        let classifier = MessageClassifier {
+            state,
+            group: self.group,
+            filter: &collection.receive.filter,
+            read_policy,
+            lane_set: None,
+        };
+        !read_policy.is_empty() && classifier.verdict(record, &mut 0) == Verdict::Wait
     }
 
     fn may_redeliver(&self, collection: &Collection<'_>, source: Source, leases: &QueueLeases) -> bool {

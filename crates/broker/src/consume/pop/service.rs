@@ -39,7 +39,7 @@ use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
 use crate::queue::queues::QueueLookup;
-use crate::queue::retry_queues::{Pair, popped_topic, retry_queue_count};
+use crate::queue::retry_queues::{GroupTopic, popped_topic, retry_queue_count};
 use crate::replica::Replica;
 use crate::state::{
     LeaseTerms, LiteGroup, NEVER, POP_FEATURE_LEVEL, PopCommand, PopQueue, ReadingStep, Receipt, SkipCause,
@@ -159,7 +159,7 @@ impl PopService {
     }
 
     fn retry_queue(&self, group: &str, topic: &str) -> Option<String> {
-        Pair { group, topic }.queues(self.parts.sources.replica.state()).next()
+        GroupTopic { group, topic }.queues(self.parts.sources.replica.state()).next()
     }
 
     /// Returns the queue of the delivery that a consumer names. It knows only the usual name of a retry queue.
@@ -167,7 +167,7 @@ impl PopService {
     pub fn accept_receipt(&self, named: PopQueue, receipt: Receipt) -> PopQueue {
         let PlanSources { replica, confirmations, .. } = &self.parts.sources;
         let state = replica.state();
-        let stored = Pair::of_queue(&named.group, &named.topic).and_then(|pair| {
+        let stored = GroupTopic::of_queue(&named.group, &named.topic).and_then(|pair| {
             let mut queues = pair.queues(state).map(|topic| PopQueue { topic, ..named.clone() });
             queues.find(|queue| state.pops.terms_of(queue, receipt).is_some())
         });

@@ -154,7 +154,7 @@ pub(crate) fn readable_topic(
     if !group.consume_enable {
         return Err(Error::GroupMayNotConsume(group.name.clone()));
     }
-    let topic = replica.topic_or_light_queue(name)?;
+    let topic = replica.topic_or_light_queue(name)?.settings;
     if topic.perm & perm::READ == 0 {
         return Err(Error::TopicNotReadable(name.to_owned()));
     }

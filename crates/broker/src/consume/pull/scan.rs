@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftmq_store::{LogSlice, Store};
 
-use crate::consume::deploy::{Judge, ReadPolicy, Verdict};
+use crate::consume::deploy::{MessageClassifier, ReadPolicy, Verdict};
 use crate::limits::{PULL_COST_MAX, PULL_PAUSE_MAX};
 use crate::queue::archived::{ArchiveView, archived_slice};
 use crate::queue::child_reader::ChildReader;
@@ -199,7 +199,7 @@ impl ScanResult {
 /// The first message of the search cannot be read now.
 fn scan(
     search: &QueueSearch<'_>,
-    judge: Judge<'_>,
+    classifier: MessageClassifier<'_>,
     offsets: Range<u64>,
     source: &mut impl MessageSource,
 ) -> Result<ScanResult, Obstacle> {
@@ -221,7 +221,7 @@ fn scan(
         return Ok(empty(PullStatus::OffsetOverflowBadly, max));
     }
     let mut found = empty(PullStatus::NoMatchedMessage, requested_offset);
-    if let Err(obstacle) = collect_messages(search, judge, source, &mut found)
+    if let Err(obstacle) = collect_messages(search, classifier, source, &mut found)
         && found.next_offset == requested_offset
     {
         return Err(obstacle);
@@ -244,11 +244,11 @@ fn scan(
 /// A message cannot be read now. `found` has the messages before it.
 fn collect_messages(
     search: &QueueSearch<'_>,
-    judge: Judge<'_>,
+    classifier: MessageClassifier<'_>,
     source: &mut impl MessageSource,
     found: &mut ScanResult,
 ) -> Result<(), Obstacle> {
-    let is_all_wanted = judge.takes_all();
+    let is_all_wanted = classifier.takes_all();
     let mut bytes = 0;
     found.taken.runs.reserve(search.max_messages.min(RESERVED_RUNS_MAX));
     while (found.messages as usize) < search.max_messages && found.next_offset < found.max_offset {
@@ -268,12 +268,12 @@ fn collect_messages(
             let offset = found.next_offset.cast_unsigned();
             let verdict = match unit.physical_offset < search.held_from {
                 false => Verdict::Wait,
-                true => match source.tags_code(offset, unit)?.map(|code| judge.verdict_by_code(code)) {
+                true => match source.tags_code(offset, unit)?.map(|code| classifier.verdict_by_code(code)) {
                     None => Verdict::Pass,
                     Some(Some(verdict)) => verdict,
                     Some(None) => source
                         .record(offset, unit)?
-                        .map_or(Verdict::Pass, |record| judge.verdict(&record, &mut found.work)),
+                        .map_or(Verdict::Pass, |record| classifier.verdict(&record, &mut found.work)),
                 },
             };
             let is_diverted = verdict == Verdict::Take && offset < search.read_policy.defers_below;
@@ -306,13 +306,14 @@ pub(crate) fn find(
     let state = replica.state();
     loop {
         let version = state.lanes.version();
-        let family = state
+        let lane_set = state
             .lanes
-            .family_of(search.group)
+            .lane_set_of(search.group)
             .filter(|_| !search.kind.is_retries() && !search.read_policy.ignores_lanes());
         let QueueSearch { group, filter, read_policy, .. } = *search;
-        let judge = Judge { state, group, filter, read_policy, family: family.as_deref() };
-        let found = find_in_queue(replica, search, judge, reach);
+        let classifier =
+            MessageClassifier { state, group, filter, read_policy, lane_set: lane_set.as_deref() };
+        let found = find_in_queue(replica, search, classifier, reach);
         // The search may have met messages that are newer than the rules which it has used.
         if state.lanes.version() == version {
             return found;
@@ -323,20 +324,20 @@ pub(crate) fn find(
 fn find_in_queue(
     replica: &Replica,
     search: &QueueSearch<'_>,
-    judge: Judge<'_>,
+    classifier: MessageClassifier<'_>,
     reach: Reach,
 ) -> Result<ScanResult, Obstacle> {
     let store = replica.store();
     let Some(queue) = store.queue(search.topic, search.queue_id) else {
         // The base group keeps all messages of its light queues.
-        let is_lane = judge.family.is_some_and(|family| family.base != search.group);
+        let is_lane = classifier.lane_set.is_some_and(|lane_set| lane_set.base != search.group);
         let search = QueueSearch { held_from: if is_lane { 0 } else { search.held_from }, ..*search };
-        return find_in_child(replica, &search, Judge { family: None, ..judge }, reach);
+        return find_in_child(replica, &search, MessageClassifier { lane_set: None, ..classifier }, reach);
     };
     let pages = LogPages::new(store, reach.may_block());
     let local = scan(
         search,
-        judge,
+        classifier,
         queue.min_offset()..queue.max_offset(),
         &mut QueueSource { pages, queue: &queue },
     );
@@ -349,13 +350,19 @@ fn find_in_queue(
     if search.offset >= end.cast_signed() {
         return local.map(|found| ScanResult { min_offset: first.cast_signed(), ..found });
     }
-    find_in_archive(search, judge, first..reader.unexpired().end, ArchiveSource::new(&archived, end), reach)
+    find_in_archive(
+        search,
+        classifier,
+        first..reader.unexpired().end,
+        ArchiveSource::new(&archived, end),
+        reach,
+    )
 }
 
 fn find_in_child(
     replica: &Replica,
     search: &QueueSearch<'_>,
-    judge: Judge<'_>,
+    classifier: MessageClassifier<'_>,
     reach: Reach,
 ) -> Result<ScanResult, Obstacle> {
     let store = replica.store();
@@ -375,11 +382,11 @@ fn find_in_child(
             {
                 let source =
                     ArchiveSource::of_child(&archived.queue, first_local, ArchiveView::of(replica), consumer);
-                return find_in_archive(search, judge, offsets, source, reach);
+                return find_in_archive(search, classifier, offsets, source, reach);
             }
         }
         let pages = LogPages::new(store, reach.may_block());
-        let found = scan(search, judge, offsets, &mut ChildSource::new(pages, child.local(), consumer));
+        let found = scan(search, classifier, offsets, &mut ChildSource::new(pages, child.local(), consumer));
         // The scan passes over messages that leave the log meanwhile, although the archive may have them.
         if store.expired_end() == log_start {
             return found;
@@ -389,16 +396,21 @@ fn find_in_child(
 
 fn find_in_archive(
     search: &QueueSearch<'_>,
-    judge: Judge<'_>,
+    classifier: MessageClassifier<'_>,
     offsets: Range<u64>,
     mut source: ArchiveSource<'_>,
     reach: Reach,
 ) -> Result<ScanResult, Obstacle> {
     if reach == Reach::Loading {
-        let judge = Judge { filter: &Filter::All, read_policy: ReadPolicy::none(), family: None, ..judge };
-        return scan(&QueueSearch { max_messages: 1, ..*search }, judge, offsets, &mut source);
+        let classifier = MessageClassifier {
+            filter: &Filter::All,
+            read_policy: ReadPolicy::none(),
+            lane_set: None,
+            ..classifier
+        };
+        return scan(&QueueSearch { max_messages: 1, ..*search }, classifier, offsets, &mut source);
     }
-    let found = scan(search, judge, offsets, &mut source)?;
+    let found = scan(search, classifier, offsets, &mut source)?;
     let has_scanned = matches!(found.status, PullStatus::Found | PullStatus::NoMatchedMessage);
     // A search for one byte only asks whether there is a message.
     if has_scanned && search.max_bytes > 1 {
@@ -439,14 +451,14 @@ mod tests {
         source: &mut impl MessageSource,
     ) -> Result<ScanResult, Obstacle> {
         let state = crate::state::State::default();
-        let judge = Judge {
+        let classifier = MessageClassifier {
             state: &state,
             group: "g",
             filter: search.filter,
             read_policy: search.read_policy,
-            family: None,
+            lane_set: None,
         };
-        super::scan(search, judge, offsets, source)
+        super::scan(search, classifier, offsets, source)
     }
 
     /// Returns the tag of the test message at queue offset `at`. The tags "Aa" and "BB" have the same hash code.

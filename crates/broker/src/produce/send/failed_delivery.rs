@@ -11,7 +11,7 @@ use super::send_back::{append_copy, dead_letter_redirect, properties_with_origin
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
 use crate::queue::light_queues::light_queues_of;
-use crate::queue::retry_queues::Pair;
+use crate::queue::retry_queues::GroupTopic;
 use crate::replica::Replica;
 use crate::state::CHILDREN_FEATURE_LEVEL;
 
@@ -60,7 +60,7 @@ impl<'a> FailedDelivery<'a> {
         target: &str,
         record: &RecordView<'_>,
     ) -> Option<u32> {
-        let popped = replica.state().topics.get(Pair::of_queue(self.group, target)?.topic)?;
+        let popped = replica.state().topics.get(GroupTopic::of_queue(self.group, target)?.topic)?;
         // An early release stored any attribute, so the type alone does not prove the level.
         // A leader below this level reads only the first queue of a pair's retries.
         if !popped.has_priorities() || replica.group().feature_level() < CHILDREN_FEATURE_LEVEL {

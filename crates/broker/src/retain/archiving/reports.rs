@@ -99,7 +99,7 @@ impl Reports {
     /// Returns the other voters whose last report has an access that `is_wanted` accepts.
     fn voters_with(&self, is_wanted: impl Fn(Access) -> bool) -> Vec<u64> {
         let confirmations = self.replica.archive().confirmations();
-        let mut voters = self.replica.archive_witnesses();
+        let mut voters = self.replica.archive_verifiers();
         voters.retain(|node| confirmations.report_of(*node).is_some_and(|report| is_wanted(report.access)));
         voters
     }

@@ -1,8 +1,8 @@
 //! Finds the objects in which no message is claimed.
 //!
 //! The catalog knows which topics *may* have messages in an object. Only the object's directory tells which
-//! ones do, so the leader reads each directory once. It remembers one topic that claims the object, called
-//! the *witness*, and reads the directory again only when that topic has let the object go.
+//! ones do, so the leader reads each directory once. It remembers one topic that claims the object,
+//! and reads the directory again only when that topic has let the object go.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const DIRECTORIES_PER_ROUND_MAX: usize = 256;
 /// A damaged directory is read again after this many rounds, as an operator may have restored its object.
 const ROUNDS_BETWEEN_RETRIES: u64 = 360;
 
-enum Witness {
+enum KeepReason {
     Topic(Arc<str>),
     /// The directory is damaged, so the object stays while any topic may have messages in it.
     Unknown,
@@ -27,7 +27,7 @@ enum Witness {
 
 #[derive(Default)]
 pub(super) struct ObjectReview {
-    witnesses: BTreeMap<ObjectId, Witness>,
+    keep_reasons: BTreeMap<ObjectId, KeepReason>,
     rounds: u64,
 }
 
@@ -61,7 +61,7 @@ impl ObjectReview {
             let topics = match replica.archive().topics_in(&object).await {
                 Ok(topics) => topics,
                 Err(ReadError::Damaged(_)) => {
-                    self.witnesses.insert(object.id, Witness::Unknown);
+                    self.keep_reasons.insert(object.id, KeepReason::Unknown);
                     continue;
                 }
                 Err(_) => break,
@@ -76,7 +76,7 @@ impl ObjectReview {
             };
             match topics.iter().filter(holds).max_by_key(time_of) {
                 Some(topic) => {
-                    drop(self.witnesses.insert(object.id, Witness::Topic(topic.name.as_str().into())))
+                    drop(self.keep_reasons.insert(object.id, KeepReason::Topic(topic.name.as_str().into())))
                 }
                 None => unclaimed.push(object.id),
             }
@@ -84,18 +84,19 @@ impl ObjectReview {
         unclaimed
     }
 
-    /// Returns the next objects without a witness, and first those that have just lost theirs.
+    /// Returns the next objects without a reason to keep it, and first those that have just lost theirs.
     fn doubtful_objects(&mut self, claimants: &Claimants, rules: &Rules) -> Vec<Object> {
         let list = claimants.objects();
         self.rounds += 1;
         let retries = self.rounds.is_multiple_of(ROUNDS_BETWEEN_RETRIES);
-        self.witnesses
-            .retain(|id, witness| list.has(*id) && !(retries && matches!(witness, Witness::Unknown)));
+        self.keep_reasons.retain(|id, keep_reason| {
+            list.has(*id) && !(retries && matches!(keep_reason, KeepReason::Unknown))
+        });
         let mut doubtful = Vec::new();
         let mut unread = Vec::new();
         for object in list.all().filter(|object| !claimants.is_spared(object.id)) {
-            match self.witnesses.get(&object.id) {
-                Some(Witness::Topic(topic)) if !holds(claimants, rules, topic, object.id) => {
+            match self.keep_reasons.get(&object.id) {
+                Some(KeepReason::Topic(topic)) if !holds(claimants, rules, topic, object.id) => {
                     doubtful.push(*object)
                 }
                 None if unread.len() < DIRECTORIES_PER_ROUND_MAX => unread.push(*object),

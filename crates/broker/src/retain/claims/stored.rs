@@ -4,7 +4,7 @@ use super::rules::Rules;
 
 /// A part of the log that is deleted as a whole: a segment, or a single message.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Stretch {
+pub(crate) struct LogRange {
     /// The physical offset after it.
     pub(crate) end: u64,
     /// The store time of its last message.
@@ -25,11 +25,11 @@ pub(crate) struct DiskNeed {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stored {
     /// A segment on the disks, with the messages of all topics. It is archived once every consumer can read it there.
-    Segment { stretch: Stretch, is_archived: bool, disks: DiskNeed },
+    Segment { log_range: LogRange, is_archived: bool, disks: DiskNeed },
     /// One topic's messages in the log. They can expire before their segment does.
-    LogMessages(Stretch),
+    LogMessages(LogRange),
     /// One topic's messages in an object of the archive.
-    ArchivedMessages(Stretch),
+    ArchivedMessages(LogRange),
     /// An object of the archive, with the messages of all topics in it.
     Object,
     /// A lite topic, with the store time of its last message. That is `None` if it has no message left.
@@ -52,11 +52,11 @@ pub(crate) enum Reason {
 }
 
 impl Stored {
-    fn stretch(&self) -> Option<&Stretch> {
+    fn log_range(&self) -> Option<&LogRange> {
         match self {
-            Self::Segment { stretch, .. } | Self::LogMessages(stretch) | Self::ArchivedMessages(stretch) => {
-                Some(stretch)
-            }
+            Self::Segment { log_range, .. }
+            | Self::LogMessages(log_range)
+            | Self::ArchivedMessages(log_range) => Some(log_range),
             Self::Object | Self::LiteTopic { .. } | Self::ConsumerGroup { .. } => None,
         }
     }
@@ -66,20 +66,20 @@ impl Stored {
         match *self {
             Self::LiteTopic { last_ms } => last_ms.unwrap_or(i64::MIN),
             Self::ConsumerGroup { unused_since_ms } => unused_since_ms,
-            _ => self.stretch().map_or(i64::MAX, |stretch| stretch.last_ms),
+            _ => self.log_range().map_or(i64::MAX, |log_range| log_range.last_ms),
         }
     }
 
     /// Returns true if it may have a message from the physical offset `from` on.
     pub(super) fn reaches(&self, from: u64) -> bool {
-        self.stretch().is_none_or(|stretch| stretch.end > from)
+        self.log_range().is_none_or(|log_range| log_range.end > from)
     }
 
     /// Returns the reasons for a deletion that apply to it now, the mildest first.
     pub(super) fn reasons(&self, rules: &Rules) -> impl Iterator<Item = Reason> {
         let settings = &rules.settings;
         let exceeds = |limit: Option<u64>| {
-            limit.zip(self.stretch()).is_some_and(|(bytes, stretch)| stretch.bytes_to_end > bytes)
+            limit.zip(self.log_range()).is_some_and(|(bytes, log_range)| log_range.bytes_to_end > bytes)
         };
         let disks = match self {
             Self::Segment { disks, .. } => Some(disks),

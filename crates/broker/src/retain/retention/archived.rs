@@ -10,13 +10,13 @@ use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_world::Mutation;
 
 use super::checks;
+use super::inventory::{Backlogs, Inventory};
 use super::needed_messages::UnconsumedLoss;
-use super::survey::{Backlogs, Survey};
 use crate::consume::owed::{self, Backlog, LiteLag};
 use crate::queue::bisect::bisect;
 use crate::replica::Replica;
 use crate::retain::archiving::split;
-use crate::retain::claims::{BacklogClaim, Claim, Stored, Stretch, decide};
+use crate::retain::claims::{BacklogClaim, Claim, LogRange, Stored, decide};
 use crate::state::LiteGroup;
 
 #[derive(Default)]
@@ -148,7 +148,7 @@ impl ExpiringTopic<'_> {
     }
 }
 
-impl Survey {
+impl Inventory {
     /// Returns the changes of the catalog that let the unclaimed messages in the archive expire.
     pub(super) fn decide_archived(&self) -> ArchiveExpiry {
         let replica = &*self.replica;
@@ -239,14 +239,14 @@ impl Survey {
     /// Returns the number of a topic's first objects that these claims let go.
     fn unclaimed_count(&self, topic: &ArchivedTopic<'_>, claims: &[Claim]) -> usize {
         topic.count_while(|object| {
-            decide(&Stored::ArchivedMessages(self.stretch_of(object)), &self.rules, claims).goes()
+            decide(&Stored::ArchivedMessages(self.log_range_of(object)), &self.rules, claims).goes()
         })
     }
 
-    fn stretch_of(&self, object: &Object) -> Stretch {
+    fn log_range_of(&self, object: &Object) -> LogRange {
         let store = self.replica.store();
         let is_doubled = Mutation::CountArchiveTwice.is_on() && object.id.term < self.replica.role().term;
-        Stretch {
+        LogRange {
             end: object.id.start + store.log().segment_bytes(),
             last_ms: object.last_ms,
             // A size is the distance between two physical offsets, and no sum that a new leader could get wrong.
@@ -313,7 +313,7 @@ impl Survey {
         expiry: &mut ArchiveExpiry,
     ) -> Result<(), ReadError> {
         let ExpiringTopic { name, topic, count, backlogs, .. } = expiring;
-        let last = topic.object(count - 1).map(|object| self.stretch_of(object));
+        let last = topic.object(count - 1).map(|object| self.log_range_of(object));
         if last.is_none_or(|last| !checks::may_expire_in_archive(&self.replica, &self.rules, name, last)) {
             return Ok(());
         }

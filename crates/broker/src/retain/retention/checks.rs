@@ -8,7 +8,7 @@ use raftmq_store::StoreError;
 
 use crate::queue::reader::{local_units, store_time};
 use crate::replica::Replica;
-use crate::retain::claims::{Rules, Stretch};
+use crate::retain::claims::{LogRange, Rules};
 
 fn passes(is_safe: bool, what: std::fmt::Arguments<'_>) -> bool {
     if !is_safe {
@@ -58,7 +58,7 @@ fn may_expire_in_log(replica: &Replica, rules: &Rules, topic: &str, below: u64) 
 }
 
 /// Returns true if the last archived segment that a topic is to lose is beyond a limit of that topic.
-pub(super) fn may_expire_in_archive(replica: &Replica, rules: &Rules, topic: &str, last: Stretch) -> bool {
+pub(super) fn may_expire_in_archive(replica: &Replica, rules: &Rules, topic: &str, last: LogRange) -> bool {
     let settings = &rules.settings;
     let is_beyond_limit = match replica.state().topics.get(topic).and_then(|topic| topic.retention()) {
         Some(time) => !rules.is_younger(last.last_ms, time),

@@ -9,13 +9,13 @@ use raftmq_message::RecordView;
 use raftmq_message::record::sys_flag;
 use raftmq_store::{Boundary, ChildQueue, NO_PARENT, StoreError};
 
+use super::inventory::Inventory;
 use super::needed_messages::AssumedExpiry;
-use super::survey::Survey;
 use crate::queue::archived::unreadable;
 use crate::queue::bisect::bisect;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
-use crate::retain::claims::{Claim, DiskNeed, Rules, Stored, Stretch, decide};
+use crate::retain::claims::{Claim, DiskNeed, LogRange, Rules, Stored, decide};
 use crate::state::CHILD_INDEX_FEATURE_LEVEL;
 
 /// A preview reads this many messages of light queues, to count each only once. It counts all further entries.
@@ -52,11 +52,11 @@ impl Bound {
 
     /// Returns the bound of the single messages that `goes` accepts, by their age alone or by their place
     /// alone. `goes` has to accept every message that is older or further from the end than one it accepts.
-    fn of(log_end: u64, goes: impl Fn(Stretch) -> bool) -> Self {
+    fn of(log_end: u64, goes: impl Fn(LogRange) -> bool) -> Self {
         let ages_out =
-            |last_ms: u64| goes(Stretch { end: log_end, last_ms: last_ms.cast_signed(), bytes_to_end: 0 });
+            |last_ms: u64| goes(LogRange { end: log_end, last_ms: last_ms.cast_signed(), bytes_to_end: 0 });
         let is_pushed_out = |position: u64| {
-            goes(Stretch { end: position + 1, last_ms: i64::MAX, bytes_to_end: log_end - position })
+            goes(LogRange { end: position + 1, last_ms: i64::MAX, bytes_to_end: log_end - position })
         };
         let first_kept_ms = first_refused(0..i64::MAX.cast_unsigned(), ages_out);
         Self {
@@ -153,25 +153,27 @@ struct Losses(BTreeMap<String, TopicLoss>);
 
 impl Losses {
     /// Returns what the next scans delete in these topics.
-    fn at_once(survey: &Survey, topics: &[String]) -> Result<Self, StoreError> {
-        let log_start = survey.log_start();
+    fn at_once(inventory: &Inventory, topics: &[String]) -> Result<Self, StoreError> {
+        let log_start = inventory.log_start();
         let mut gone =
-            AssumedExpiry { log: log_start, topics: survey.expired_topics()?.into_iter().collect() };
+            AssumedExpiry { log: log_start, topics: inventory.expired_topics()?.into_iter().collect() };
         // A backlog that one scan deletes stops keeping other messages, which then go with the next scan.
-        while let Some(step) = survey.decide_segments(&gone)?.steps.pop().filter(|step| step.end > gone.log) {
+        while let Some(step) =
+            inventory.decide_segments(&gone)?.steps.pop().filter(|step| step.end > gone.log)
+        {
             gone.log = step.end;
         }
         let AssumedExpiry { log: new_start, topics: mut ends } = gone;
         // A topic's own expiry has no effect on the segments that have just moved to the archive.
         ends.retain(|_, below| *below > new_start);
-        let failure = survey.for_each_expiring_topic(new_start, |expiring| {
+        let failure = inventory.for_each_expiring_topic(new_start, |expiring| {
             let end = ends.entry(expiring.name.to_owned()).or_default();
             *end = expiring.kept_start().max(*end);
             Ok(())
         });
         failure.map_or(Ok(()), |error| Err(unreadable(error)))?;
-        let gap = log_start.max(survey.replica.archive().catalog().end()).min(new_start)..new_start;
-        let indexed_from = first_child_index(&survey.replica, log_start);
+        let gap = log_start.max(inventory.replica.archive().catalog().end()).min(new_start)..new_start;
+        let indexed_from = first_child_index(&inventory.replica, log_start);
         let loss_of = |topic: &String| TopicLoss {
             bound: Bound::below(ends.get(topic).copied().unwrap_or(0)),
             gap: gap.clone(),
@@ -183,29 +185,31 @@ impl Losses {
 
     /// Adds the messages that would go now if each had a segment of its own, and no consumer or upload were
     /// waited for.
-    fn with_all_beyond_limits(&self, survey: &Survey, is_paused: bool) -> Self {
-        let rules = Rules { is_deletion_time: true, ..survey.rules.with_pause(is_paused) };
-        let log_end = survey.replica.store().max_physical_offset();
+    fn with_all_beyond_limits(&self, inventory: &Inventory, is_paused: bool) -> Self {
+        let rules = Rules { is_deletion_time: true, ..inventory.rules.with_pause(is_paused) };
+        let log_end = inventory.replica.store().max_physical_offset();
         // With an archive, this bound concerns only the children that have no index there.
         let segment_claims =
             [Claim::BrokerRetention].into_iter().chain(rules.has_archive.then_some(Claim::Children));
         let segment_claims = Vec::from_iter(segment_claims);
-        let log = Bound::of(log_end, |stretch| {
+        let log = Bound::of(log_end, |log_range| {
             let segment =
-                Stored::Segment { stretch, is_archived: rules.has_archive, disks: DiskNeed::default() };
+                Stored::Segment { log_range, is_archived: rules.has_archive, disks: DiskNeed::default() };
             decide(&segment, &rules, &segment_claims).goes()
         });
         let bound_for = |claims: &[Claim]| {
-            let in_log =
-                Bound::of(log_end, |stretch| decide(&Stored::LogMessages(stretch), &rules, claims).goes());
-            let goes_in_archive = |stretch| decide(&Stored::ArchivedMessages(stretch), &rules, claims).goes();
+            let in_log = Bound::of(log_end, |log_range| {
+                decide(&Stored::LogMessages(log_range), &rules, claims).goes()
+            });
+            let goes_in_archive =
+                |log_range| decide(&Stored::ArchivedMessages(log_range), &rules, claims).goes();
             in_log.max(if rules.has_archive { Bound::of(log_end, goes_in_archive) } else { log })
         };
         // Most topics have the same claims as the one before.
         let mut last: Option<(Vec<Claim>, Bound)> = None;
         let mut losses = self.clone();
         for (topic, loss) in &mut losses.0 {
-            let claims = survey.standing_claims(topic);
+            let claims = inventory.standing_claims(topic);
             let known = last.take().filter(|(earlier, _)| *earlier == claims);
             let bound = known.map_or_else(|| bound_for(&claims), |(_, bound)| bound);
             last = Some((claims, bound));
@@ -273,25 +277,25 @@ struct Outlook {
 }
 
 impl Outlook {
-    fn of(survey: &Survey, topics: &[String], is_paused: bool) -> Result<Self, StoreError> {
-        let at_once = Losses::at_once(survey, topics)?;
-        Ok(Self { beyond_limits: at_once.with_all_beyond_limits(survey, is_paused), at_once })
+    fn of(inventory: &Inventory, topics: &[String], is_paused: bool) -> Result<Self, StoreError> {
+        let at_once = Losses::at_once(inventory, topics)?;
+        Ok(Self { beyond_limits: at_once.with_all_beyond_limits(inventory, is_paused), at_once })
     }
 }
 
 /// Returns the deleted topics that the archive keeps, each with the time of its deletion.
-fn rescuable_topics(survey: &Survey, is_paused: bool) -> BTreeSet<(String, i64)> {
-    let rules = survey.rules.with_pause(is_paused);
-    let deleted = survey.replica.archive().catalog().deleted_topics();
+fn rescuable_topics(inventory: &Inventory, is_paused: bool) -> BTreeSet<(String, i64)> {
+    let rules = inventory.rules.with_pause(is_paused);
+    let deleted = inventory.replica.archive().catalog().deleted_topics();
     let is_kept = |deleted_ms: i64| !decide(&Stored::Object, &rules, &[Claim::Rescue { deleted_ms }]).goes();
     let kept = deleted.all().filter(|(_, deleted_ms)| is_kept(*deleted_ms));
     kept.map(|(topic, deleted_ms)| (topic.to_owned(), deleted_ms)).collect()
 }
 
-/// Compares two surveys at the same time, and counts the messages of `topics` that only the second one loses.
+/// Compares two inventories at the same time, and counts the messages of `topics` that only the second one loses.
 pub(super) fn compare(
-    present: &Survey,
-    proposed: &Survey,
+    present: &Inventory,
+    proposed: &Inventory,
     topics: &[String],
 ) -> Result<ExpiryPreview, StoreError> {
     let replica = &*present.replica;

@@ -6,11 +6,11 @@ use raftmq_store::{Store, StoreError};
 
 use super::carrier::{PARCEL_OVERHEAD_BYTES, cost_of, parcel_bytes};
 use super::full_disks::FullDisk;
+use super::inventory::Inventory;
 use super::needed_messages::{AssumedExpiry, RetentionHold, oldest_backlog};
 use super::pending;
-use super::survey::Survey;
 use crate::retain::archiving::lacks_child_index;
-use crate::retain::claims::{Claim, DiskNeed, Reason, Stored, Stretch, Verdict, decide};
+use crate::retain::claims::{Claim, DiskNeed, LogRange, Reason, Stored, Verdict, decide};
 use crate::state::CARRY_FEATURE_LEVEL;
 
 /// Says whether a pass over the segments looks for children that the archive has no index for.
@@ -59,7 +59,7 @@ impl ExpiryStep {
     }
 }
 
-impl Survey {
+impl Inventory {
     /// Decides which segments and topics expire.
     pub(super) fn decide_expiry(&self) -> Result<ExpiryDecision, StoreError> {
         let segments = self.decide_segments(&AssumedExpiry::default())?;
@@ -172,19 +172,19 @@ impl Survey {
             // Carried messages would otherwise push the others out.
             let carried_bytes = self.replica.state().carried.bytes_from(start);
             let bytes_to_end = (store.max_physical_offset() - start).saturating_sub(carried_bytes);
-            let stretch = Stretch { end, last_ms, bytes_to_end };
+            let log_range = LogRange { end, last_ms, bytes_to_end };
             let disks = DiskNeed {
                 wants_space: self.needs_space && is_settled && decision.steps.is_empty(),
                 is_forced: self.forced_by.is_some() && is_settled,
             };
             let is_archived = end <= archived_end;
-            let mut verdict = decide(&Stored::Segment { stretch, is_archived, disks }, &self.rules, claims);
+            let mut verdict = decide(&Stored::Segment { log_range, is_archived, disks }, &self.rules, claims);
             let is_in_question = children == Children::Considered && is_archived && verdict.goes();
             let lacks_child_index = is_in_question && lacks_child_index(&self.replica, &(start..end))?;
             if lacks_child_index {
                 let claims = [claims, &[Claim::Children]].concat();
                 verdict =
-                    decide(&Stored::Segment { stretch, is_archived: false, disks }, &self.rules, &claims);
+                    decide(&Stored::Segment { log_range, is_archived: false, disks }, &self.rules, &claims);
             }
             let reason = match verdict {
                 Verdict::Goes(reason) => reason,

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use raftmq_store::{ConsumeQueue, StoreError};
 
+use super::inventory::{Backlogs, Inventory};
 use super::needed_messages::{first_in_flight, physical_offset_of};
-use super::survey::{Backlogs, Survey};
 use crate::queue::bisect::bisect;
 use crate::queue::kind::QueueKind;
 use crate::queue::reader::{local_units, store_time};
-use crate::retain::claims::{Claim, Stored, Stretch, decide};
+use crate::retain::claims::{Claim, LogRange, Stored, decide};
 
-impl Survey {
+impl Inventory {
     /// Returns the topics with such messages, each with the physical offset below which it has expired.
     pub(super) fn expired_topics(&self) -> Result<Vec<(String, u64)>, StoreError> {
         let mut expired = Vec::new();
@@ -81,8 +81,8 @@ impl Survey {
             };
             let Some(last_ms) = store_time(store, unit)? else { return Ok(true) };
             let bytes_to_end = store.max_physical_offset().saturating_sub(unit.physical_offset);
-            let stretch = Stretch { end: unit.physical_offset + 1, last_ms, bytes_to_end };
-            Ok::<_, StoreError>(decide(&Stored::LogMessages(stretch), &self.rules, claims).goes())
+            let log_range = LogRange { end: unit.physical_offset + 1, last_ms, bytes_to_end };
+            Ok::<_, StoreError>(decide(&Stored::LogMessages(log_range), &self.rules, claims).goes())
         };
         bisect(queue.min_offset()..queue.max_offset(), goes)
     }

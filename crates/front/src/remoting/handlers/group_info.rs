@@ -148,7 +148,7 @@ fn selected_topics(header: &ConsumeStatsHeader) -> TopicSelection<'_> {
 }
 
 fn find_selected_topics(context: &GroupContext, header: &ConsumeStatsHeader) -> Vec<Arc<Topic>> {
-    let topic = |name: &str| context.replica.topic_or_light_queue(name).ok();
+    let topic = |name: &str| context.replica.topic_or_light_queue(name).ok().map(|topic| topic.settings);
     match selected_topics(header) {
         TopicSelection::Consumed => {
             let progress = context.broker.consume_progress();

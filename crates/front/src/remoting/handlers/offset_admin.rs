@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use raftmq_broker::consume::owed::is_bound;
 use raftmq_broker::consume::resets::OffsetTarget;
+use raftmq_broker::queue::QueueKind;
 use raftmq_remoting::Command;
 use raftmq_remoting::body::OffsetTable;
 use raftmq_remoting::codes::response;
@@ -19,8 +20,7 @@ pub(crate) async fn reset_offset(context: &GroupContext, command: &Command) -> H
         Refusal::new(response::TOPIC_NOT_EXIST, format!("Topic {} does not exist", header.topic))
     })?;
     let group = context.state.groups.get(&header.group);
-    let is_device =
-        context.replica.is_device_group(&header.group) && context.replica.is_light_queue(&topic.name);
+    let is_device = context.replica.is_device_group(&header.group) && topic.kind == QueueKind::LightQueue;
     if group.is_none() && !is_device {
         let remark = format!("Group {} does not exist", header.group);
         return Err(Refusal::new(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftmq_broker::queue::QueueKind;
 use raftmq_message::topic::{is_retry_queue, is_system_group};
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::response;
@@ -120,10 +121,13 @@ pub(crate) fn update_consumer_offset(
     }
     // Queue ids beyond the topic's current queue count are accepted: after a topic shrinks, a client keeps committing offsets for
     // the removed queues until it notices.
-    let queues_max =
-        if context.replica.is_light_queue(topic) { 1 } else { context.process.limits.group.queues_per_topic };
-    let queue_id =
-        context.replica.topic_or_light_queue(topic)?.possible_queue(header.queue_id, queues_max)?;
+    let resolved = context.replica.topic_or_light_queue(topic)?;
+    let queues_max = if resolved.kind == QueueKind::LightQueue {
+        1
+    } else {
+        context.process.limits.group.queues_per_topic
+    };
+    let queue_id = resolved.possible_queue(header.queue_id, queues_max)?;
     let committed = u64::try_from(header.commit_offset).map_err(|_| {
         Refusal::error(format!("commitOffset[{}] must not be negative", header.commit_offset))
     })?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftmq_broker::consume::pop::{Popped, PoppedBatch, Receive, StartAt};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
-use raftmq_broker::queue::retry_queues::{Pair, is_retry_queue, popped_topic};
+use raftmq_broker::queue::retry_queues::{GroupTopic, is_retry_queue, popped_topic};
 use raftmq_broker::state::{PopQueue, Receipt, attempt_number};
 use raftmq_broker::{Error, LimitReached};
 use raftmq_message::migration::WAITING_FIELD;
@@ -266,7 +266,7 @@ pub(crate) async fn acknowledge_batch(context: Arc<GroupContext>, command: Comma
         }
         let is_origin = matches!(&*retry, "1" | "2") && !is_retry_queue(&topic);
         let topic =
-            if is_origin { Pair { group: &consumer_group, topic: &topic }.usual_name() } else { topic };
+            if is_origin { GroupTopic { group: &consumer_group, topic: &topic }.usual_name() } else { topic };
         let named = existing_queue(&context, consumer_group, topic, queue_id)?;
         let accept = |queue, receipt: &Receipt| context.broker.pop_service().accept_receipt(queue, *receipt);
         batches.push((receipts.iter().fold(named, accept), receipts));

@@ -1,6 +1,6 @@
 //! Tests light queues and lite topics over remoting.
 
-use raftmq_broker::consume::owed::Fate;
+use raftmq_broker::consume::owed::ConsumeState;
 use raftmq_broker::state::{SubscriptionGroup, Topic};
 use raftmq_message::properties::names::{MULTI_DISPATCH, MULTI_QUEUE_OFFSET};
 use raftmq_message::{RecordIter, RecordView};
@@ -109,7 +109,7 @@ async fn light_queue_has_offsets_and_orderly_pops_until_it_is_deleted() {
     let metrics = crate::metrics::BrokerMetrics::collect(&f.broker.context);
     let light = metrics.traffic.iter().filter(|own| &*own.traffic.topic == "%LMQ%");
     assert_eq!(light.count(), 2, "the devices and G each have a series");
-    assert_eq!(broker.fate_of("G", &message), Some(Fate::Passed));
+    assert_eq!(broker.consume_state_of("G", &message), Some(ConsumeState::Passed));
     client.call_ok(about(request::DELETE_SUBSCRIPTIONGROUP, "")).await;
     assert_eq!([DEVICE, "G"].map(|group| f.state.offsets.get(group, QUEUE, 0)), [None, Some(2)]);
     client.call_ok(about(request::DELETE_TOPIC_IN_BROKER, "")).await;

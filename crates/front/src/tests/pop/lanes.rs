@@ -141,7 +141,7 @@ async fn base_group_keeps_what_only_an_ended_lane_subscribed_to_until_it_subscri
 }
 
 /// Starts a base group G and its lane L, whose consumers subscribe to T with these filters.
-async fn start_family(rule: &str, of_base: &str, of_lane: &str) -> (Fixture, Client, [Puller; 2]) {
+async fn start_lane_set(rule: &str, of_base: &str, of_lane: &str) -> (Fixture, Client, [Puller; 2]) {
     let (f, producer) = start_with(&["before"]).await;
     let mut stable = Puller::push(&f, "G", "stable", &[("T", of_base)]).await;
     stable.commit("T", 1).await;
@@ -157,7 +157,7 @@ async fn percentage_gives_a_message_to_the_side_that_subscribes() {
     for (rule, of_base, of_lane, owner) in
         [("100%", "paid || refund", "paid", 1), ("0%", "paid", "paid || refund", 0)]
     {
-        let (f, mut producer, mut sides) = start_family(rule, of_base, of_lane).await;
+        let (f, mut producer, mut sides) = start_lane_set(rule, of_base, of_lane).await;
         producer.store(&["paid", "refund", "other"]).await;
         assert_eq!(sides[owner].pull("T", 1, 0).await, (vec!["paid".into()], 4));
         let retries = ["%RETRY%L", "%RETRY%G"][owner];
@@ -172,7 +172,7 @@ async fn percentage_gives_a_message_to_the_side_that_subscribes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn filter_of_a_stopped_base_group_counts_for_its_lane_after_a_restart() {
-    let (f, _, sides) = start_family("100%", "paid || refund", "paid").await;
+    let (f, _, sides) = start_lane_set("100%", "paid || refund", "paid").await;
     drop(sides);
     let f = f.restart().await;
     f.client().await.store(&["refund", "other"]).await;
@@ -184,7 +184,7 @@ async fn filter_of_a_stopped_base_group_counts_for_its_lane_after_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expression_keeps_its_messages_from_the_base_group_and_claims_no_others() {
-    let (f, mut producer, [mut stable, mut canary]) = start_family("TAGS = 'test'", "test", "paid").await;
+    let (f, mut producer, [mut stable, mut canary]) = start_lane_set("TAGS = 'test'", "test", "paid").await;
     producer.store(&["test", "paid"]).await;
     assert_eq!(stable.pull("T", 1, 0).await, (vec![], 3));
     assert_eq!(canary.pull("T", 1, 0).await, (vec![], 3));
@@ -195,7 +195,7 @@ async fn expression_keeps_its_messages_from_the_base_group_and_claims_no_others(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canary_that_adds_a_topic_gets_all_its_new_messages() {
-    let (f, mut producer, [_stable, canary]) = start_family("0%", "*", "*").await;
+    let (f, mut producer, [_stable, canary]) = start_lane_set("0%", "*", "*").await;
     drop(canary);
     producer.call_ok(send("U", "added")).await;
     let mut canary = Puller::push(&f, "L", "next", &[("T", "*"), ("U", "*")]).await;
@@ -205,7 +205,7 @@ async fn canary_that_adds_a_topic_gets_all_its_new_messages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_of_a_base_group_includes_its_lanes() {
-    let (f, mut producer, [_stable, mut canary]) = start_family("100%", "*", "*").await;
+    let (f, mut producer, [_stable, mut canary]) = start_lane_set("100%", "*", "*").await;
     producer.store(&["a"]).await;
     canary.commit("T", 2).await;
     let topic = f.state.topics.get("T").unwrap();
@@ -217,7 +217,7 @@ async fn replay_of_a_base_group_includes_its_lanes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_of_a_base_group_skips_nothing_in_a_lane_that_is_behind() {
-    let (f, mut producer, [mut stable, _canary]) = start_family("100%", "*", "*").await;
+    let (f, mut producer, [mut stable, _canary]) = start_lane_set("100%", "*", "*").await;
     producer.store(&["a", "b"]).await;
     stable.commit("T", 3).await;
     let topic = f.state.topics.get("T").unwrap();
@@ -243,7 +243,7 @@ async fn topic_whose_consumers_are_away_keeps_its_messages_beside_a_narrower_can
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn base_group_takes_over_the_dead_letters_of_an_ended_lane() {
-    let (f, mut producer, [mut stable, mut canary]) = start_family("100%", "*", "*").await;
+    let (f, mut producer, [mut stable, mut canary]) = start_lane_set("100%", "*", "*").await;
     producer.store(&["poison"]).await;
     let position = f.group.store().queue("T", 0).unwrap().get(1).unwrap().physical_offset.to_string();
     let fields = [("group", "L"), ("offset", &position), ("delayLevel", "-1")];
@@ -261,7 +261,7 @@ async fn base_group_takes_over_the_dead_letters_of_an_ended_lane() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn orderly_consumer_waits_for_the_end_of_the_lanes_and_a_broadcaster_ignores_them() {
-    let (f, mut producer, _sides) = start_family("100%", "*", "*").await;
+    let (f, mut producer, _sides) = start_lane_set("100%", "*", "*").await;
     producer.store(&["a"]).await;
     let broadcasting =
         ConsumerData { message_model: MessageModel::Broadcasting, ..consumer("G", &[("T", "*", 1)]) };
@@ -282,7 +282,7 @@ async fn orderly_consumer_waits_for_the_end_of_the_lanes_and_a_broadcaster_ignor
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tool_can_write_back_the_attributes_that_it_has_read() {
-    let (f, mut tool, _sides) = start_family("5%", "*", "*").await;
+    let (f, mut tool, _sides) = start_lane_set("5%", "*", "*").await;
     let attributes = f.state.groups.get("L").unwrap().attributes.clone();
     let read = SubscriptionGroupConfig {
         group_name: "L".into(),
@@ -326,7 +326,7 @@ async fn consumer_group_that_its_consumers_have_created_too_early_becomes_a_lane
     f.stop().await;
 }
 
-/// Returns the member of G's family that has the message at this offset of T.
+/// Returns the member of G's lane set that has the message at this offset of T.
 fn holder(f: &Fixture, offset: u64) -> String {
     let unit = f.group.store().queue("T", 0).unwrap().get(offset).unwrap();
     let record = f.group.store().record(unit.physical_offset, unit.size).unwrap().unwrap();
@@ -334,8 +334,8 @@ fn holder(f: &Fixture, offset: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lag_of_a_family_counts_each_message_once() {
-    let (f, mut producer, [mut stable, mut canary]) = start_family("TAGS = 'x'", "*", "*").await;
+async fn lag_of_a_lane_set_counts_each_message_once() {
+    let (f, mut producer, [mut stable, mut canary]) = start_lane_set("TAGS = 'x'", "*", "*").await;
     let whole = || lag(&f, "G") + f.broker.context.broker.lag_of_lanes("G").messages;
     producer.store(&["x", "y", "x", "y"]).await;
     assert_eq!(whole(), 4);
@@ -349,7 +349,7 @@ async fn lag_of_a_family_counts_each_message_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_is_held_by_its_owner_until_another_member_has_a_copy() {
-    let (f, mut producer, [mut stable, mut canary]) = start_family("100%", "paid || refund", "paid").await;
+    let (f, mut producer, [mut stable, mut canary]) = start_lane_set("100%", "paid || refund", "paid").await;
     producer.store(&["paid", "refund"]).await;
     assert_eq!([0, 1, 2].map(|offset| holder(&f, offset)), ["G", "L", "L"]);
     assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 3));
@@ -362,7 +362,7 @@ async fn message_is_held_by_its_owner_until_another_member_has_a_copy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_that_an_expression_fences_off_is_unmatched() {
-    let (f, mut producer, [_stable, mut canary]) = start_family("TAGS = 'test'", "test", "paid").await;
+    let (f, mut producer, [_stable, mut canary]) = start_lane_set("TAGS = 'test'", "test", "paid").await;
     producer.store(&["test"]).await;
     assert_eq!(canary.pull("T", 1, 0).await, (vec![], 2));
     assert!(f.broker.context.broker.has_only_unmatched_deferred("L"));
@@ -370,8 +370,8 @@ async fn message_that_an_expression_fences_off_is_unmatched() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copy_of_offsets_reads_and_moves_a_whole_family() {
-    let (f, mut producer, [mut stable, mut canary]) = start_family("100%", "*", "*").await;
+async fn copy_of_offsets_reads_and_moves_a_whole_lane_set() {
+    let (f, mut producer, [mut stable, mut canary]) = start_lane_set("100%", "*", "*").await;
     let broker = &f.broker.context.broker;
     let copy = |source, destination| {
         broker.copy_offsets(broker.check_offset_copy(source, destination).unwrap(), |_| true)
@@ -391,7 +391,7 @@ async fn copy_of_offsets_reads_and_moves_a_whole_family() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletion_of_a_base_group_leaves_only_the_names_of_its_lanes() {
-    let (f, mut producer, [stable, mut canary]) = start_family("100%", "*", "*").await;
+    let (f, mut producer, [stable, mut canary]) = start_lane_set("100%", "*", "*").await;
     producer.store(&["a"]).await;
     drop(stable);
     delete(&f, "G").await.unwrap();
@@ -420,7 +420,7 @@ async fn last_of_many_spent_lanes_still_hands_a_late_retry_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deferred_messages_count_once_and_are_not_given_up_while_a_stopped_member_would_take_one() {
-    let (f, mut producer, [stable, mut canary]) = start_family("100%", "paid || refund", "paid").await;
+    let (f, mut producer, [stable, mut canary]) = start_lane_set("100%", "paid || refund", "paid").await;
     let broker = &f.broker.context.broker;
     drop(stable);
     f.wait_until(|_| broker.clients().consumer_ids("G").is_empty()).await;
@@ -439,7 +439,7 @@ async fn deferred_messages_count_once_and_are_not_given_up_while_a_stopped_membe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rewind_after_a_rollback_keeps_the_deferred_messages() {
-    let (f, mut producer, [mut stable, canary]) = start_family("100%", "paid", "paid || refund").await;
+    let (f, mut producer, [mut stable, canary]) = start_lane_set("100%", "paid", "paid || refund").await;
     producer.store(&["refund"]).await;
     drop(canary);
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
@@ -458,7 +458,7 @@ async fn rewind_after_a_rollback_keeps_the_deferred_messages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn message_that_was_passed_to_a_failed_canary_counts_as_lag_and_reaches_the_next_one() {
-    let (f, mut producer, [mut stable, mut canary]) = start_family("0%", "paid", "paid || refund").await;
+    let (f, mut producer, [mut stable, mut canary]) = start_lane_set("0%", "paid", "paid || refund").await;
     producer.store(&["refund"]).await;
     assert_eq!(stable.pull("T", 1, 0).await, (vec![], 2));
     stable.commit("T", 2).await;

@@ -1,6 +1,6 @@
 //! Tests that retries follow their group, count as its lag, and end with it.
 
-use raftmq_broker::consume::owed::Fate;
+use raftmq_broker::consume::owed::ConsumeState;
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_remoting::body::ConsumerRunningInfo;
 use raftmq_remoting::command::language;
@@ -20,11 +20,11 @@ fn position(f: &Fixture, offset: u64) -> u64 {
     f.group.store().queue("T", 0).unwrap().get(offset).unwrap().physical_offset
 }
 
-fn fate(f: &Fixture, offset: u64) -> Fate {
+fn consume_state(f: &Fixture, offset: u64) -> ConsumeState {
     let broker = &f.broker.context.broker;
     let stored = f.group.store().record_at(position(f, offset)).unwrap();
     let message = raftmq_message::RecordView::parse(&stored).unwrap();
-    broker.fate_of("G", &message).unwrap()
+    broker.consume_state_of("G", &message).unwrap()
 }
 
 fn commit(offset: &str) -> Command {
@@ -47,14 +47,17 @@ async fn fail_next(f: &Fixture, client: &mut Client) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lag_and_state_follow_a_message_to_the_dead_letters() {
     let (f, mut client) = start_with(&["a", "b"]).await;
-    assert_eq!(fate(&f, 0), Fate::Ready);
+    assert_eq!(consume_state(&f, 0), ConsumeState::Ready);
     let held = client.pop(pop_of(2)).await;
     client.call_ok(held[1].acknowledgement()).await;
-    assert_eq!((lag(&f, "G"), fate(&f, 0), fate(&f, 1)), (1, Fate::InFlight, Fate::Passed));
+    assert_eq!(
+        (lag(&f, "G"), consume_state(&f, 0), consume_state(&f, 1)),
+        (1, ConsumeState::InFlight, ConsumeState::Passed)
+    );
     client.call_ok(held[0].release()).await;
-    f.wait_until(|f| (lag(f, "G"), fate(f, 0)) == (1, Fate::Retrying)).await;
+    f.wait_until(|f| (lag(f, "G"), consume_state(f, 0)) == (1, ConsumeState::Retrying)).await;
     fail_next(&f, &mut client).await;
-    assert_eq!((lag(&f, "G"), fate(&f, 0)), (0, Fate::Dead));
+    assert_eq!((lag(&f, "G"), consume_state(&f, 0)), (0, ConsumeState::Dead));
     f.stop().await;
 }
 
@@ -117,8 +120,11 @@ async fn retries_of_both_kinds_end_with_the_backlog_and_with_the_group() {
         for request in [send_back(&f, 2, "18"), commit("3")] {
             client.call_ok(request).await;
         }
-        f.wait_until(|f| (lag(f, "G"), [0, 1, 2].map(|at| fate(f, at))) == (2, [Fate::Retrying; 3])).await;
-        let pair = raftmq_broker::queue::retry_queues::Pair { group: "G", topic: "T" };
+        f.wait_until(|f| {
+            (lag(f, "G"), [0, 1, 2].map(|at| consume_state(f, at))) == (2, [ConsumeState::Retrying; 3])
+        })
+        .await;
+        let pair = raftmq_broker::queue::retry_queues::GroupTopic { group: "G", topic: "T" };
         assert_eq!(f.broker.context.broker.count_sent_back(pair).unwrap(), 2);
         client.call_ok(end).await;
         client
@@ -126,7 +132,7 @@ async fn retries_of_both_kinds_end_with_the_backlog_and_with_the_group() {
             .await;
         client.call_ok(commit("3")).await;
         assert!(client.has_nothing_to_pop(false).await);
-        assert_eq!((lag(&f, "G"), [0, 1, 2].map(|at| fate(&f, at))), (0, [Fate::Passed; 3]));
+        assert_eq!((lag(&f, "G"), [0, 1, 2].map(|at| consume_state(&f, at))), (0, [ConsumeState::Passed; 3]));
         f.stop().await;
     }
 }
@@ -285,7 +291,7 @@ async fn retry_that_java_would_discard_looks_younger_or_becomes_a_dead_letter() 
         if let Some(held) = held.first() {
             client.write([held.release()]).await;
         }
-        f.wait_until(|f| (lag(f, "G"), fate(f, 0)) == (0, Fate::Dead)).await;
+        f.wait_until(|f| (lag(f, "G"), consume_state(f, 0)) == (0, ConsumeState::Dead)).await;
         f.stop().await;
     }
 }

@@ -3,7 +3,7 @@
 use raftmq_broker::clients::MessageModel;
 pub(super) use raftmq_broker::consume::owed::Backlog;
 use raftmq_broker::consume::owed::is_bound;
-use raftmq_broker::queue::retry_queues::{Pair, retry_queue_count};
+use raftmq_broker::queue::retry_queues::{GroupTopic, retry_queue_count};
 use raftmq_broker::state::Topic;
 
 use super::local::LocalMember;
@@ -40,7 +40,7 @@ impl LocalMember {
             let queue_ids = 0..retry_queue_count(self.state(), group, &name);
             queue_ids.map(|queue_id| self.backlog(group, &name, queue_id).lag()).sum::<u64>()
         };
-        Pair { group, topic }.queues(self.state()).map(lag_in).sum()
+        GroupTopic { group, topic }.queues(self.state()).map(lag_in).sum()
     }
 
     /// Returns the age of the oldest message, or 0 if there is none or it is corrupt.

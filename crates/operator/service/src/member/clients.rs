@@ -30,11 +30,6 @@ fn id_and_group(key: &str) -> (String, String) {
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
-/// The registry knows no protocols, but only gRPC clients get their retries unasked.
-fn uses_grpc(client: &clients::Client<impl Connection>) -> bool {
-    client.connection.gets_retries_unasked()
-}
-
 impl LocalMember {
     fn client(&self, role: ClientRole, group: &str, client: &clients::Client<impl Connection>) -> Client {
         Client {
@@ -56,14 +51,16 @@ impl LocalMember {
     }
 
     pub(super) fn has_grpc_consumer(&self, group: &str) -> bool {
-        self.broker().clients().consumer_clients(group).iter().any(uses_grpc)
+        self.broker().clients().consumer_clients(group).iter().any(|client| client.connection.is_grpc())
     }
 
     pub(super) fn shared_client_id(&self, group: &str) -> Option<String> {
         let registry = self.broker().clients();
         let mut ids = registry.consumer_ids(group);
         // One gRPC client registers at each node that it uses.
-        ids.retain(|id| registry.consumer_client(group, id).is_some_and(|client| !uses_grpc(&client)));
+        ids.retain(|id| {
+            registry.consumer_client(group, id).is_some_and(|client| !client.connection.is_grpc())
+        });
         ids.sort_unstable();
         ids.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone())
     }

@@ -25,8 +25,8 @@ impl LocalMember {
     /// Returns each subscription that a consumer of a consumer group has, with all the consumers that have it.
     pub(super) fn subscriptions_of(&self, group: &str) -> Vec<Subscription> {
         let mut consumers: BTreeMap<_, Vec<String>> = BTreeMap::new();
-        for (party, ids) in self.broker().clients().parties(group) {
-            for data in party.all().iter().map(|known| &known.data) {
+        for (variant, ids) in self.broker().clients().variants(group) {
+            for data in variant.all().iter().map(|known| &known.data) {
                 let key = (data.topic.clone(), data.expression_type.clone(), data.expression.clone());
                 consumers.entry(key).or_default().extend(ids.iter().cloned());
             }

@@ -12,7 +12,7 @@ use raftmq_broker::produce::delay::waiting::WaitingMessages;
 use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{HandoverCommand, Topic, perm};
-use raftmq_broker::{Adoptee, SENDS_IN_PROGRESS_TIME};
+use raftmq_broker::{HandedOverMessage, SENDS_IN_PROGRESS_TIME};
 use raftmq_cluster::call::{HandoverBatch, HandoverItem, Laggard, Remains, UnreadLiteTopic};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{
@@ -279,7 +279,7 @@ impl LocalMember {
             by_origin
                 .entry(&item.origin)
                 .or_default()
-                .push(Adoptee { record: parse(bytes)?, due_ms: item.due_ms });
+                .push(HandedOverMessage { record: parse(bytes)?, due_ms: item.due_ms });
         }
         for (origin, messages) in by_origin {
             self.broker().adopt(&format!("{source} {origin}"), &messages).await.map_err(problem_of)?;

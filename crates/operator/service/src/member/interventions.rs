@@ -2,7 +2,7 @@
 
 use raftmq_api::*;
 use raftmq_broker::consume::interventions::Skip;
-use raftmq_broker::consume::owed::Fate;
+use raftmq_broker::consume::owed::ConsumeState;
 use raftmq_broker::produce::send::{RecordBuffer, SendError};
 use raftmq_message::RecordView;
 use raftmq_message::topic::dlq_topic;
@@ -73,7 +73,10 @@ impl LocalMember {
             Ok(_) => {}
         }
         let is_owed = *topic != dlq_topic(group)
-            && !matches!(self.broker().fate_of(group, &message), None | Some(Fate::Passed | Fate::Dead));
+            && !matches!(
+                self.broker().consume_state_of(group, &message),
+                None | Some(ConsumeState::Passed | ConsumeState::Dead)
+            );
         Ok(Vec::from_iter(is_owed.then(|| tr!("answer-redeliver-duplicate"))))
     }
 

@@ -15,8 +15,9 @@ impl LocalMember {
     /// Returns the layout in this member's own table.
     pub(crate) fn layout(&self) -> Result<Option<Layout>, Problem> {
         let Some(stored) = self.state().layout.get() else { return Ok(None) };
-        let Some(home_id) = self.status().group_id else { return Ok(None) };
-        let is_same = |known: &Arc<Layout>| known.revision == stored.revision && known.home_id == home_id;
+        let Some(first_group_id) = self.status().group_id else { return Ok(None) };
+        let is_same =
+            |known: &Arc<Layout>| known.revision == stored.revision && known.first_group_id == first_group_id;
         if let Some(known) = self.node.layout().filter(is_same) {
             return Ok(Some(Arc::unwrap_or_clone(known)));
         }
@@ -24,7 +25,7 @@ impl LocalMember {
             ProblemKind::Failed.with(format!("this release cannot read the layout: {error}"))
         })?;
         layout.revision = stored.revision;
-        Ok(Some(layout.for_home(&home_id)))
+        Ok(Some(layout.for_first_group(&first_group_id)))
     }
 
     pub(super) fn layout_answer(

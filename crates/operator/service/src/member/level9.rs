@@ -1,4 +1,4 @@
-//! One member's part in the cluster's journal. The home makes each change first and records it. The other broker groups
+//! One member's part in the cluster's journal. The first broker group makes each change first and records it. The other broker groups
 //! follow in the same order.
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use raftmq_access::Edit;
 use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
 use raftmq_broker::state::{Journal, JournalCommand, JournalEntry, SubjectKind};
-use raftmq_cluster::call::{HomeOutcome, JournalStep, Order};
+use raftmq_cluster::call::{FirstGroupOutcome, JournalStep, Order};
 use raftmq_cluster::level9::MissedUsers;
 use raftmq_cluster::level9::{ChangedUsers, Content, RecordedChange, entry_for};
 use raftmq_cluster::records::{Reach, roster};
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::local::{LocalMember, problem_of};
 use super::users::problem_of_change;
 
-/// Changes that are requested at the same time can overtake each other on their way from the home. A change waits for an
+/// Changes that are requested at the same time can overtake each other on their way from the first broker group. A change waits for an
 /// earlier one as long as the broker group makes some change within this time.
 const OVERTAKEN_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -60,7 +60,7 @@ impl LocalMember {
             self.leadership()?;
         }
         self.check_journal_in_use()?;
-        let mut missed = MissedUsers { home: self.name().to_owned(), ..MissedUsers::default() };
+        let mut missed = MissedUsers { first_group: self.name().to_owned(), ..MissedUsers::default() };
         // A member that does not lead may never have learned that the announced change was confirmed.
         let announced = self
             .journal()
@@ -76,7 +76,7 @@ impl LocalMember {
         Ok(missed)
     }
 
-    /// Returns the changes of users after a revision that this member knows of, if it is a witness.
+    /// Returns the changes of users after a revision that this member knows of, if it is up to date.
     pub(super) fn report_missed_users(
         &self,
         revision: u64,
@@ -89,7 +89,7 @@ impl LocalMember {
             return self.user_changes_after(revision, true);
         }
         let member = self.node.members().into_iter().find(|member| member.broker_name() == self.name());
-        let heard = member.and_then(|member| member.witnessed_changes());
+        let heard = member.and_then(|member| member.known_missed_changes());
         let heard = heard.ok_or_else(|| {
             ProblemKind::Unavailable.with(
                 "this node cannot confirm which users exist. Since this node started, no other node has \
@@ -103,12 +103,12 @@ impl LocalMember {
         self.broker().change_journal(&command).await.map_err(problem_of)
     }
 
-    /// Makes a change on the home, and enters it in the journal unless it is invalid.
-    pub(super) async fn change_at_home(
+    /// Makes a change on the first broker group, and enters it in the journal unless it is invalid.
+    pub(super) async fn change_at_first_group(
         &self,
         request: Request,
         brokers: Vec<String>,
-    ) -> Result<HomeOutcome, Problem> {
+    ) -> Result<FirstGroupOutcome, Problem> {
         let _turn = self.lasting.journal_turn.lock().await;
         self.check_journal_in_use()?;
         self.complete_announced_change().await?;
@@ -138,12 +138,12 @@ impl LocalMember {
             Err(problem) if problem.kind == ProblemKind::Unavailable => Err(problem),
             result => {
                 let step = is_entered.then_some(JournalStep { previous, revision });
-                Ok(HomeOutcome { result, step, followers })
+                Ok(FirstGroupOutcome { result, step, followers })
             }
         }
     }
 
-    /// Completes the change that an earlier leader of the home has announced, if there is one.
+    /// Completes the change that an earlier leader of the first broker group has announced, if there is one.
     pub(crate) async fn settle_journal(&self) -> Result<(), Problem> {
         let _turn = self.lasting.journal_turn.lock().await;
         self.complete_announced_change().await
@@ -172,15 +172,15 @@ impl LocalMember {
         }
     }
 
-    /// Makes the next change of the home's journal. A change that this broker group refuses for good counts as made, so that
+    /// Makes the next change of the first broker group's journal. A change that this broker group refuses for good counts as made, so that
     /// it holds up no later one.
     pub(super) async fn follow(&self, step: JournalStep, order: Order) -> Result<Value, Problem> {
         if matches!(order, Order::Now(_)) {
             self.wait_for_revision(step.previous).await;
         }
         let _turn = self.lasting.journal_turn.lock().await;
-        if let Order::Inherited { users_of: Some(home) } = &order {
-            self.inherit_users(home).await?;
+        if let Order::Inherited { users_of: Some(first_group) } = &order {
+            self.inherit_users(first_group).await?;
         }
         match self.followed_revision()? {
             Some(followed) if followed >= step.revision => return Ok(Value::Null),
@@ -194,7 +194,7 @@ impl LocalMember {
         }
         let result = match order {
             Order::Now(request) => Box::pin(self.act(*request, Reach::Own)).await,
-            Order::Late { home, entry } => Box::pin(self.make_late_change(&home, &entry)).await,
+            Order::Late { first_group, entry } => Box::pin(self.make_late_change(&first_group, &entry)).await,
             Order::Inherited { .. } => Ok(Value::Null),
         };
         if !is_temporary(&result)
@@ -208,19 +208,19 @@ impl LocalMember {
         result
     }
 
-    async fn inherit_users(&self, home: &str) -> Result<(), Problem> {
-        match self.server.inherit_users(home).await {
+    async fn inherit_users(&self, first_group: &str) -> Result<(), Problem> {
+        match self.server.inherit_users(first_group).await {
             Ok(()) | Err(UserChangeError::NoKey) => Ok(()),
             Err(error) => Err(problem_of_change(error)),
         }
     }
 
-    async fn make_late_change(&self, home: &str, entry: &JournalEntry) -> Result<Value, Problem> {
+    async fn make_late_change(&self, first_group: &str, entry: &JournalEntry) -> Result<Value, Problem> {
         let RecordedChange { brokers, content } = RecordedChange::of(entry)?;
         match content {
-            Content::Users(_) if home == self.name() => Ok(Value::Null),
+            Content::Users(_) if first_group == self.name() => Ok(Value::Null),
             Content::Users(users) => {
-                let copied = self.server.copy_some_users(home, |edit| is_about(edit, &users)).await;
+                let copied = self.server.copy_some_users(first_group, |edit| is_about(edit, &users)).await;
                 copied.map(|edits| json!(edits)).map_err(problem_of_change)
             }
             Content::Operation(request) => {

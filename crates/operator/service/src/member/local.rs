@@ -13,6 +13,7 @@ use raftmq_broker::archive::on_thread_with_loads;
 use raftmq_broker::clients::Connection;
 use raftmq_broker::error::MetadataError;
 use raftmq_broker::leader::Leadership;
+use raftmq_broker::queue::ResolvedTopic;
 use raftmq_broker::queue::reader::record_at;
 use raftmq_broker::state::{Journal, State, SubscriptionGroup, Topic};
 use raftmq_broker::{Broker, Error, LimitReached};
@@ -42,7 +43,7 @@ pub(super) struct LastingParts {
     pub(super) journal_turn: AsyncMutex<()>,
     /// Wakes the changes that wait for an earlier change of the journal.
     pub(super) journal_followed: Notify,
-    /// The broker groups that have missed changes, as this node last saw them while it led the home.
+    /// The broker groups that have missed changes, as this node last saw them while it led the first broker group.
     pub(super) behind: Mutex<Vec<String>>,
 }
 
@@ -157,12 +158,12 @@ impl LocalMember {
     }
 
     /// Returns the settings of a topic, or those that a light queue with this name counts as having.
-    pub(super) fn existing_topic_or_light_queue(&self, name: &str) -> Result<Arc<Topic>, Problem> {
+    pub(super) fn existing_topic_or_light_queue(&self, name: &str) -> Result<ResolvedTopic, Problem> {
         let replica = self.broker().replica();
         if replica.has_light_queue(name) {
             return replica.topic_or_light_queue(name).map_err(problem_of);
         }
-        self.existing_topic(name)
+        self.existing_topic(name).map(ResolvedTopic::from)
     }
 
     /// The group of a device exists while it has offsets.

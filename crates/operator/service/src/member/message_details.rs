@@ -1,7 +1,7 @@
 //! Shows one message with its consumer groups and its timeline.
 
 use raftmq_api::*;
-use raftmq_broker::consume::owed::{Fate, Passage, is_bound, light_readers, lite_place};
+use raftmq_broker::consume::owed::{ConsumeState, PassReason, is_bound, light_readers, lite_place};
 use raftmq_broker::queue::retry_queues::{addressee, is_resent_into_child, is_retry_queue};
 use raftmq_broker::state::SkipCause;
 use raftmq_message::RecordView;
@@ -60,30 +60,34 @@ impl LocalMember {
         // A base group stands for its lanes too.
         let is_lane = self.state().groups.is_lane(&group);
         let reader = owner.clone().filter(|_| !is_lane).unwrap_or(group.clone());
-        let parties = self.broker().clients().parties(&reader);
-        let mut filters = parties.iter().filter_map(|(party, _)| party.filter(topic)).peekable();
+        let variants = self.broker().clients().variants(&reader);
+        let mut filters = variants.iter().filter_map(|(variant, _)| variant.filter(topic)).peekable();
         let is_filtered = filters.peek().is_some() && !filters.any(|filter| filter.matches(bytes, &mut 0));
         let is_broadcasting = self.is_broadcasting(&group);
-        let fate = self.broker().fate_of(&reader, message);
-        let owner = owner.filter(|_| !is_lane || matches!(fate, Some(Fate::Ready | Fate::Passed)));
+        let consume_state = self.broker().consume_state_of(&reader, message);
+        let owner = owner.filter(|_| {
+            !is_lane || matches!(consume_state, Some(ConsumeState::Ready | ConsumeState::Passed))
+        });
         let mut skipped = None;
-        let state = match fate {
-            Some(Fate::InFlight) => ConsumptionState::InFlight,
-            Some(Fate::Retrying) => ConsumptionState::Retrying,
-            Some(Fate::Dead) => ConsumptionState::Dead,
-            Some(Fate::Deferred) => ConsumptionState::Waiting,
+        let state = match consume_state {
+            Some(ConsumeState::InFlight) => ConsumptionState::InFlight,
+            Some(ConsumeState::Retrying) => ConsumptionState::Retrying,
+            Some(ConsumeState::Dead) => ConsumptionState::Dead,
+            Some(ConsumeState::Deferred) => ConsumptionState::Waiting,
             _ if is_lane && owner.is_some() => ConsumptionState::Filtered,
-            Some(Fate::Passed) if !is_broadcasting => match self.broker().passage_of(&reader, message) {
-                Passage::Consumed => ConsumptionState::Consumed,
-                Passage::Filtered => ConsumptionState::Filtered,
-                Passage::Skipped { cause, time_ms } => {
-                    skipped = Some(Skip { cause: reason_of(cause), time_ms });
-                    ConsumptionState::Unknown
+            Some(ConsumeState::Passed) if !is_broadcasting => {
+                match self.broker().pass_reason_of(&reader, message) {
+                    PassReason::Consumed => ConsumptionState::Consumed,
+                    PassReason::Filtered => ConsumptionState::Filtered,
+                    PassReason::Skipped { cause, time_ms } => {
+                        skipped = Some(Skip { cause: reason_of(cause), time_ms });
+                        ConsumptionState::Unknown
+                    }
+                    PassReason::Unknown => ConsumptionState::Unknown,
                 }
-                Passage::Unknown => ConsumptionState::Unknown,
-            },
+            }
             Some(_) if is_filtered => ConsumptionState::Filtered,
-            Some(Fate::Ready) if !is_broadcasting => ConsumptionState::Waiting,
+            Some(ConsumeState::Ready) if !is_broadcasting => ConsumptionState::Waiting,
             _ => ConsumptionState::Unknown,
         };
         Consumption {
@@ -91,7 +95,7 @@ impl LocalMember {
             state,
             owner,
             skipped,
-            is_deferred: fate == Some(Fate::Deferred),
+            is_deferred: consume_state == Some(ConsumeState::Deferred),
             ..Consumption::default()
         }
     }

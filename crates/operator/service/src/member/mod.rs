@@ -79,8 +79,8 @@ impl LocalMember {
             Call::StoreLayout { expected, layout } => {
                 json_of(Box::pin(self.store_layout(expected, &layout)).await)
             }
-            Call::ChangeAtHome { request, brokers } => {
-                json_of(Box::pin(self.change_at_home(*request, brokers)).await)
+            Call::ChangeAtFirstGroup { request, brokers } => {
+                json_of(Box::pin(self.change_at_first_group(*request, brokers)).await)
             }
             Call::Follow { step, order } => Box::pin(self.follow(step, order)).await,
             Call::AddQueues(added) => json_of(Box::pin(self.add_queues(*added)).await),
@@ -156,7 +156,7 @@ impl LocalMember {
             Call::Behind => return json_of(self.leadership().map(|_| self.lasting.behind.lock().clone())),
             Call::TopicNames { after } => return json_of(self.topic_names_after(&after)),
             Call::Shapes(topics) => return json_of(self.shapes(&topics)),
-            Call::Eras(queries) => return json_of(self.eras(&queries)),
+            Call::Phases(queries) => return json_of(self.phases(&queries)),
             Call::NextHandoverBatch => return json_of(self.next_handover_batch()),
             Call::Operation(request) => *request,
             _ => {

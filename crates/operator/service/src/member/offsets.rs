@@ -6,8 +6,9 @@ use raftmq_broker::consume::lite::ChildPosition;
 use raftmq_broker::consume::owed::{ChildBacklog, child_backlogs, is_bound, light_backlog};
 use raftmq_broker::consume::resets::{OffsetTarget, QueueMove};
 use raftmq_broker::metadata::GroupChange;
+use raftmq_broker::queue::QueueKind;
 use raftmq_broker::queue::queues::read_all;
-use raftmq_broker::queue::retry_queues::{Pair, is_retry_queue};
+use raftmq_broker::queue::retry_queues::GroupTopic;
 use raftmq_broker::state::{Incident, PopQueue};
 use raftmq_store::StoreError;
 
@@ -114,8 +115,8 @@ impl LocalMember {
         let replica = self.broker().replica();
         let target = target_of(reset)?;
         let topic = self.existing_topic_or_light_queue(&reset.topic)?;
-        let is_light_queue = replica.is_light_queue(&topic.name);
-        let is_retries = is_retry_queue(&topic.name);
+        let is_light_queue = topic.kind == QueueKind::LightQueue;
+        let is_retries = topic.kind == QueueKind::Retries;
         // A device's consumer group begins to exist with its first offset.
         if !is_light_queue || !replica.is_device_group(&reset.group) {
             self.existing_group(&reset.group)?;
@@ -221,7 +222,7 @@ impl LocalMember {
 
     /// Counts the retries that a consumer group has from one topic, whether they are due or not.
     fn retry_count(&self, group: &str, topic: &str) -> Result<u64, Problem> {
-        let sent_back = self.broker().count_sent_back(Pair { group, topic }).map_err(problem_of)?;
+        let sent_back = self.broker().count_sent_back(GroupTopic { group, topic }).map_err(problem_of)?;
         Ok(sent_back + self.pop_retry_count(group, topic))
     }
 

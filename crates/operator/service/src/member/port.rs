@@ -9,7 +9,7 @@ use raftmq_api::{Problem, ProblemKind, Request, tr};
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::metadata::UnusedLanes;
 use raftmq_broker::replica::Replica;
-use raftmq_broker::state::{Barrier, Era, Stage, Subject, perm};
+use raftmq_broker::state::{Barrier, RoutePhase, Stage, Subject, perm};
 use raftmq_cluster::call::{Answer, Call, MemberReport};
 use raftmq_cluster::layout::Layout;
 use raftmq_cluster::records::Reach;
@@ -82,11 +82,11 @@ impl MemberPort for LocalMember {
         self.server.follows_users()
     }
 
-    fn is_witness(&self) -> bool {
+    fn has_confirmed_users(&self) -> bool {
         self.node
             .members()
             .iter()
-            .any(|own| own.broker_name() == self.name() && own.witnessed_changes().is_some())
+            .any(|own| own.broker_name() == self.name() && own.known_missed_changes().is_some())
     }
 
     fn is_drained(&self) -> bool {
@@ -143,7 +143,11 @@ impl MemberPort for LocalMember {
         Box::pin(Self::advance_barriers(self, id, stage))
     }
 
-    fn release_readers<'a>(&'a self, barrier: &'a Barrier, readers: Vec<(String, Era)>) -> Outcome<'a, ()> {
+    fn release_readers<'a>(
+        &'a self,
+        barrier: &'a Barrier,
+        readers: Vec<(String, RoutePhase)>,
+    ) -> Outcome<'a, ()> {
         Box::pin(Self::release_readers(self, barrier, readers))
     }
 

@@ -8,8 +8,8 @@ use futures_util::future::join_all;
 use raftmq_api::Problem;
 use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange};
 use raftmq_broker::queue::QueueKind;
-use raftmq_broker::state::{Barrier, BroadcasterKey, Era, Reshaping, Spread, Stage, Topic, perm};
-use raftmq_cluster::call::{AddedQueues, EraQuery, Laggard, TopicShape};
+use raftmq_broker::state::{Barrier, BroadcasterKey, Reshaping, RoutePhase, Spread, Stage, Topic, perm};
+use raftmq_cluster::call::{AddedQueues, Laggard, PhaseQuery, TopicShape};
 use tokio::time::sleep;
 
 use super::local::{LocalMember, problem_of};
@@ -160,20 +160,21 @@ impl LocalMember {
     pub(crate) async fn release_readers(
         &self,
         barrier: &Barrier,
-        readers: Vec<(String, Era)>,
+        readers: Vec<(String, RoutePhase)>,
     ) -> Result<(), Problem> {
         self.broker().release_readers(barrier, readers).await.map_err(problem_of)
     }
 
-    /// Returns the first unconsumed era for each query. A barrier is gone only when all its readers have passed it. May
+    /// Returns the first unconsumed phase for each query. A barrier is gone only when all its readers have passed it. May
     /// block on the disk.
-    pub(super) fn eras(&self, queries: &[EraQuery]) -> Result<Vec<Era>, Problem> {
+    pub(super) fn phases(&self, queries: &[PhaseQuery]) -> Result<Vec<RoutePhase>, Problem> {
         self.leadership()?;
-        let era = |EraQuery { topic, id, group }: &EraQuery| match self.state().barriers.get(topic, *id) {
-            Some(barrier) => self.broker().first_unconsumed_era(&barrier, group).map_err(unreadable),
-            None => Ok(Era::New),
+        let phase = |PhaseQuery { topic, id, group }: &PhaseQuery| match self.state().barriers.get(topic, *id)
+        {
+            Some(barrier) => self.broker().first_unconsumed_phase(&barrier, group).map_err(unreadable),
+            None => Ok(RoutePhase::New),
         };
-        queries.iter().map(era).collect()
+        queries.iter().map(phase).collect()
     }
 
     /// Returns the topics in which the orderly consumers of a consumer group may be waiting at a barrier.

@@ -6,6 +6,7 @@ use raftmq_api::*;
 use raftmq_broker::archive::optional;
 use raftmq_broker::consume::owed::{is_copy_for, lease_of, topics_of_copies};
 use raftmq_broker::consume::pop::attempts_of;
+use raftmq_broker::queue::QueueKind;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery, find_archived};
 use raftmq_broker::queue::retry_queues::is_retry_queue;
 use raftmq_broker::state::{Recall, short_id};
@@ -14,7 +15,7 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{
     SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_CHECK_MAX_TIME_TOPIC, TRANS_HALF_TOPIC, group_of_dlq_topic,
-    group_of_retry_topic, is_dead_letter_queue,
+    group_of_retry_topic,
 };
 use raftmq_store::LogSlice;
 
@@ -189,10 +190,12 @@ impl LocalMember {
         let (kind, attempt) = match record.topic() {
             SCHEDULE_TOPIC if is_sent_back => (EventKind::Failed, failures),
             SCHEDULE_TOPIC | TIMER_TOPIC => (EventKind::Scheduled, 0),
-            topic if is_dead_letter_queue(topic) => (EventKind::DeadLetter, failures),
-            _ if is_resent => (EventKind::Resent, 0),
-            topic if is_retry_queue(topic) => (EventKind::RetryDue, failures + 1),
-            _ => (EventKind::Stored, 0),
+            topic => match QueueKind::of_topic(topic) {
+                QueueKind::DeadLetters => (EventKind::DeadLetter, failures),
+                _ if is_resent => (EventKind::Resent, 0),
+                QueueKind::Retries => (EventKind::RetryDue, failures + 1),
+                _ => (EventKind::Stored, 0),
+            },
         };
         let message = Some(GetMessage {
             topic: record.topic().to_owned(),

@@ -4,6 +4,7 @@ use raftmq_api::text::quoted;
 use raftmq_api::*;
 use raftmq_broker::counters::traffic::TrafficKind;
 use raftmq_broker::metadata::{PermissionChange, TopicChange};
+use raftmq_broker::queue::QueueKind;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::retain::deletion::TopicDeletion;
 use raftmq_broker::state;
@@ -136,7 +137,7 @@ impl LocalMember {
 
     pub(super) fn topic(&self, name: &str) -> Result<Topic, Problem> {
         let topic = self.existing_topic_or_light_queue(name)?;
-        let is_light_queue = self.broker().replica().is_light_queue(name);
+        let is_light_queue = topic.kind == QueueKind::LightQueue;
         let lookup = self.broker().queues();
         let queue = |queue| {
             let first = lookup.first_offset(name, queue, true);

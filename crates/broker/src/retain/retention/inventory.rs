@@ -1,4 +1,4 @@
-//! [`Survey`]: the inputs of one scan, from which the other modules find what is stored and who claims it.
+//! [`Inventory`]: the inputs of one scan, from which the other modules find what is stored and who claims it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use raftmq_message::topic::{dlq_topic, group_of_retry_topic, retry_topic};
 use super::full_disks::FullDisk;
 use crate::consume::owed::{self, Backlog};
 use crate::produce::transactions::OpenTransactions;
-use crate::queue::retry_queues::Pair;
+use crate::queue::retry_queues::GroupTopic;
 use crate::replica::Replica;
 use crate::retain::claims::{Claim, Rules};
 use crate::state::Topic;
@@ -19,7 +19,7 @@ pub(super) type Backlogs = BTreeMap<String, Vec<Backlog>>;
 
 /// A look at the stored messages under some rules. It changes nothing, and may block on the disk.
 #[derive(Clone)]
-pub(super) struct Survey {
+pub(super) struct Inventory {
     pub(super) replica: Arc<Replica>,
     pub(super) rules: Rules,
     pub(super) transactions: OpenTransactions,
@@ -33,7 +33,7 @@ pub(super) struct Survey {
     pub(super) proposed_topic: Option<Topic>,
 }
 
-impl Survey {
+impl Inventory {
     /// Returns the retention time that a topic has of its own.
     pub(super) fn own_time(&self, topic: &str) -> Option<Duration> {
         match self.proposed_topic.as_ref().filter(|proposed| proposed.name == topic) {
@@ -52,7 +52,7 @@ impl Survey {
     /// Returns the longest own time of the topics whose retries a consumer group gets from the queue `name`.
     /// Only an archive lets retries stay for that time.
     pub(super) fn retry_time(&self, group: &str, name: &str) -> Option<Duration> {
-        match Pair::of_queue(group, name) {
+        match GroupTopic::of_queue(group, name) {
             _ if !self.rules.has_archive => None,
             Some(pair) => self.own_time(pair.topic),
             None if name == retry_topic(group) => {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::brokers::{Brokers, Directory, RemoteMember};
 use crate::call::{Call, LayoutAnswer};
-use crate::layout::{Layout, Membership, Memberships, NodeRecord, Seat, Survey};
+use crate::layout::{ClusterState, Layout, Membership, Memberships, NodeRecord, Seat};
 use crate::node::Node;
 
 /// A change is planned again for this long if another change or an election gets in its way.
@@ -21,18 +21,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The broker group that keeps the layout, as this node reaches it.
-pub struct Home<'a> {
+pub struct FirstGroup<'a> {
     pub(super) brokers: &'a Brokers,
     pub(super) directory: Directory,
     pub(super) name: String,
 }
 
-impl<'a> Home<'a> {
-    /// The node's first broker group is the home, unless a layout names another one.
+impl<'a> FirstGroup<'a> {
+    /// The node's settings name the first broker group, unless a layout names another one.
     pub async fn find(brokers: &'a Brokers) -> Self {
         let node = &brokers.node;
-        let name =
-            node.layout().map_or_else(|| node.record.first_group.clone(), |layout| layout.home.clone());
+        let name = node
+            .layout()
+            .map_or_else(|| node.record.first_group.clone(), |layout| layout.first_group.clone());
         Self::named(brokers, name).await
     }
 
@@ -48,7 +49,7 @@ impl<'a> Home<'a> {
         self.brokers.call(&self.directory, broker, call).await
     }
 
-    /// Returns the layout as the home's leader has it.
+    /// Returns the layout as the first broker group's leader has it.
     pub(super) async fn read(&self) -> Result<Option<Layout>, Problem> {
         let call = Call::Layout { needs_leader: true, known_kv: None };
         Ok(self.call::<LayoutAnswer>(&self.name, &call).await?.layout)
@@ -62,7 +63,7 @@ impl<'a> Home<'a> {
     /// Stores a changed layout, which still has the revision that was read. Returns the stored layout.
     ///
     /// # Errors
-    /// Another change has come first, which counts as [`ProblemKind::Unavailable`], or the home has no leader.
+    /// Another change has come first, which counts as [`ProblemKind::Unavailable`], or the first broker group has no leader.
     pub(super) async fn store(&self, changed: Layout) -> Result<Layout, Problem> {
         let expected = changed.revision;
         let layout = Layout { revision: self.next_revision(&changed), ..changed };
@@ -90,9 +91,9 @@ impl<'a> Home<'a> {
 
     /// Completes a layout with what the broker groups and the nodes report now. If the cluster has no layout yet, this
     /// makes the first one.
-    pub(super) async fn survey(&self, stored: Option<Layout>) -> Survey {
+    pub(super) async fn cluster_state(&self, stored: Option<Layout>) -> ClusterState {
         let mut layout = stored.unwrap_or_else(|| Layout {
-            home: self.name.clone(),
+            first_group: self.name.clone(),
             follows_settings: true,
             ..Layout::default()
         });
@@ -103,12 +104,14 @@ impl<'a> Home<'a> {
             layout.groups.clear();
         }
         let memberships = self.all_memberships(&layout).await;
-        if let Some(home) = memberships.get(&self.name) {
-            layout.home_id.clone_from(&home.group_id);
+        if let Some(first_group) = memberships.get(&self.name) {
+            layout.first_group_id.clone_from(&first_group.group_id);
             let is_known = |node| layout.nodes.contains_key(node) || layout.former_nodes.contains_key(node);
-            let unknown = home.seats.iter().filter(|(node, seat)| seat.is_online && !is_known(*node));
+            let unknown = first_group.seats.iter().filter(|(node, seat)| seat.is_online && !is_known(*node));
             let records = join_all(unknown.map(|(node, seat)| self.record_of(*node, seat))).await;
-            earlier.retain(|node, record| home.seats.get(node).is_some_and(|seat| seat.raft == record.raft));
+            earlier.retain(|node, record| {
+                first_group.seats.get(node).is_some_and(|seat| seat.raft == record.raft)
+            });
             layout.nodes.append(&mut earlier);
             layout.nodes.extend(records.into_iter().flatten());
         }
@@ -126,26 +129,26 @@ impl<'a> Home<'a> {
         let is_retired = |name: &&String| layout.groups.get(*name).is_some_and(|group| group.is_retired);
         let has_leader = |name: &&String| memberships.contains_key(*name);
         let listed = self.directory.addresses.keys().filter(|name| !is_retired(name) || has_leader(name));
-        Survey { listed: listed.cloned().collect(), layout, memberships, up }
+        ClusterState { listed: listed.cloned().collect(), layout, memberships, up }
     }
 
-    /// Returns the survey on which a change can be based.
-    pub(super) async fn current_survey(&self) -> Result<Survey, Problem> {
+    /// Returns the state on which a change can be based.
+    pub(super) async fn current_cluster_state(&self) -> Result<ClusterState, Problem> {
         if let Some(member) = self.brokers.running(&self.name) {
             member.replica().group().wait_for_first_feature_level().await;
         }
-        let survey = self.survey(self.read().await?).await;
+        let cluster_state = self.cluster_state(self.read().await?).await;
         let name = &self.name;
-        match survey.memberships.get(name) {
+        match cluster_state.memberships.get(name) {
             None => Err(ProblemKind::Unavailable.with(format!("no leader of {name} answers: try again"))),
-            Some(home) if home.feature_level < LayoutTable::FEATURE_LEVEL => Err(ProblemKind::Refused.with(format!(
+            Some(first_group) if first_group.feature_level < LayoutTable::FEATURE_LEVEL => Err(ProblemKind::Refused.with(format!(
                 "{name} cannot store a layout yet: upgrade all its nodes, and run `raftmq cluster finish-upgrade`"
             ))),
-            Some(_) => Ok(survey),
+            Some(_) => Ok(cluster_state),
         }
     }
 
-    /// Asks a member of the home for the record of its node.
+    /// Asks a member of the first broker group for the record of its node.
     async fn record_of(&self, node: u64, seat: &Seat) -> Option<(u64, NodeRecord)> {
         let own = self.brokers.own_member(&self.directory, &self.name);
         if own.is_some() && node == self.node().node_id {

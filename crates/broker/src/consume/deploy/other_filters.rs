@@ -1,4 +1,4 @@
-//! [`Rival`]: a filter that makes a consumer group owed a message, although the reader's own filter may reject it.
+//! [`OtherFilter`]: a filter that makes a consumer group owed a message, although the reader's own filter may reject it.
 //!
 //! All readers of a topic in one consumer group share one list, so a read costs the same however many filters there are.
 
@@ -14,12 +14,12 @@ use tokio::time::Instant;
 use crate::clients::{SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::filter::Filter;
-use crate::state::{Family, State};
+use crate::state::{LaneSet, State};
 
 /// All lists are built anew after this time, which frees those that nobody uses any more.
 const LIST_AGE_MAX: Duration = Duration::from_secs(5);
 
-type Parties = Arc<[Arc<Subscriptions>]>;
+type SubscriptionVariants = Arc<[Arc<Subscriptions>]>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
@@ -31,21 +31,26 @@ pub(crate) enum Presence {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Rival {
+pub(crate) struct OtherFilter {
     pub(crate) filter: Filter,
     pub(crate) presence: Presence,
-    /// Set if the filter is that of another member of the reader's family.
+    /// Set if the filter is that of another member of the reader's lane set.
     pub(crate) relative: Option<Arc<str>>,
 }
 
-impl Rival {
+impl OtherFilter {
     /// Returns true if this filter makes the message owed. Adds the estimated CPU cost to `work`.
-    pub(crate) fn wants(&self, family: Option<&Family>, record: &RecordView<'_>, work: &mut usize) -> bool {
+    pub(crate) fn wants(
+        &self,
+        lane_set: Option<&LaneSet>,
+        record: &RecordView<'_>,
+        work: &mut usize,
+    ) -> bool {
         let position = record.physical_offset().cast_unsigned();
         !matches!(self.presence, Presence::Departed(end) if end <= position)
             && self.filter.matches_record(record, work)
             && self.relative.as_ref().is_none_or(|member| {
-                family.is_some_and(|family| family.counts_filter_of(member, record, work))
+                lane_set.is_some_and(|lane_set| lane_set.counts_filter_of(member, record, work))
             })
     }
 
@@ -58,23 +63,23 @@ impl Rival {
 /// The state from which a list was built.
 struct Sources {
     versions: [u64; 2],
-    /// The running consumers of each member of the family, or of the consumer group alone.
-    parties: Vec<Option<Parties>>,
+    /// The running consumers of each member of the lane set, or of the consumer group alone.
+    variants: Vec<Option<SubscriptionVariants>>,
 }
 
 impl Sources {
     fn are(&self, other: &Self) -> bool {
-        let is_same = |pair: (&Option<Parties>, &Option<Parties>)| match pair {
+        let is_same = |pair: (&Option<SubscriptionVariants>, &Option<SubscriptionVariants>)| match pair {
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),
             (one, other) => one.is_none() && other.is_none(),
         };
-        self.versions == other.versions && self.parties.iter().zip(&other.parties).all(is_same)
+        self.versions == other.versions && self.variants.iter().zip(&other.variants).all(is_same)
     }
 }
 
 struct List {
     sources: Sources,
-    rivals: Arc<[Rival]>,
+    other_filters: Arc<[OtherFilter]>,
 }
 
 #[derive(Default)]
@@ -84,10 +89,10 @@ struct Lists {
 }
 
 #[derive(Default)]
-pub(super) struct RivalCache(Mutex<Lists>);
+pub(super) struct OtherFilterCache(Mutex<Lists>);
 
-impl RivalCache {
-    /// Returns the running and the recorded filters of a consumer group in a topic, and those of the rest of its family.
+impl OtherFilterCache {
+    /// Returns the running and the recorded filters of a consumer group in a topic, and those of the rest of its lane set.
     pub(super) fn get(
         &self,
         state: &State,
@@ -95,31 +100,34 @@ impl RivalCache {
         filters: &FilterCache,
         group: &str,
         topic: &str,
-    ) -> Arc<[Rival]> {
+    ) -> Arc<[OtherFilter]> {
         let versions = [state.deployments.version(), state.lanes.version()];
-        let family = state.lanes.family_of(group);
+        let lane_set = state.lanes.lane_set_of(group);
         let members: Vec<_> =
-            family.as_ref().map_or_else(|| vec![group], |family| family.members().collect());
-        let parties_of = |member: &&str| Some(subscriptions.audience(member, None)?.parties);
-        let sources = Sources { versions, parties: members.iter().map(parties_of).collect() };
+            lane_set.as_ref().map_or_else(|| vec![group], |lane_set| lane_set.members().collect());
+        let variants_of = |member: &&str| Some(subscriptions.audience(member, None)?.variants);
+        let sources = Sources { versions, variants: members.iter().map(variants_of).collect() };
         let key = (group.to_owned(), topic.to_owned());
         if let Some(list) = self.0.lock().current().get(&key).filter(|list| list.sources.are(&sources)) {
-            return list.rivals.clone();
+            return list.other_filters.clone();
         }
-        let mut rivals = Vec::new();
-        for (member, parties) in members.iter().zip(&sources.parties) {
-            let mut own = filters_of(state, filters, member, topic, parties.as_deref().unwrap_or_default());
+        let mut other_filters = Vec::new();
+        for (member, variants) in members.iter().zip(&sources.variants) {
+            let mut own = filters_of(state, filters, member, topic, variants.as_deref().unwrap_or_default());
             // The base group's consumers of this topic may have been away since before its first lane.
-            let is_base = family.as_ref().is_some_and(|family| family.base == *member);
+            let is_base = lane_set.as_ref().is_some_and(|lane_set| lane_set.base == *member);
             if is_base && *member != group && own.is_empty() && state.offsets.has_begun(member, topic) {
-                own.push(Rival { filter: Filter::All, presence: Presence::StandIn, relative: None });
+                own.push(OtherFilter { filter: Filter::All, presence: Presence::StandIn, relative: None });
             }
             let relative: Option<Arc<str>> = (*member != group).then(|| (*member).into());
-            rivals.extend(own.into_iter().map(|rival| Rival { relative: relative.clone(), ..rival }));
+            other_filters.extend(
+                own.into_iter()
+                    .map(|other_filter| OtherFilter { relative: relative.clone(), ..other_filter }),
+            );
         }
-        let rivals: Arc<[Rival]> = rivals.into();
-        self.0.lock().current().insert(key, List { sources, rivals: rivals.clone() });
-        rivals
+        let other_filters: Arc<[OtherFilter]> = other_filters.into();
+        self.0.lock().current().insert(key, List { sources, other_filters: other_filters.clone() });
+        other_filters
     }
 }
 
@@ -138,15 +146,19 @@ fn filters_of(
     filters: &FilterCache,
     group: &str,
     topic: &str,
-    parties: &[Arc<Subscriptions>],
-) -> Vec<Rival> {
+    variants: &[Arc<Subscriptions>],
+) -> Vec<OtherFilter> {
     let mut seen = BTreeSet::new();
-    let mut rivals = Vec::new();
-    for own in parties.iter().filter_map(|party| party.get(topic)) {
+    let mut other_filters = Vec::new();
+    for own in variants.iter().filter_map(|variant| variant.get(topic)) {
         if let Ok(filter) = &own.filter
             && seen.insert((own.data.expression_type.as_str(), own.data.expression.as_str()))
         {
-            rivals.push(Rival { filter: filter.clone(), presence: Presence::Running, relative: None });
+            other_filters.push(OtherFilter {
+                filter: filter.clone(),
+                presence: Presence::Running,
+                relative: None,
+            });
         }
     }
     let deployment = state.deployments.get(group);
@@ -164,7 +176,7 @@ fn filters_of(
             true => Some(Filter::All),
             false => filters.parse(&known.expression, Some(&known.expression_type)).ok(),
         };
-        rivals.extend(filter.map(|filter| Rival { filter, presence, relative: None }));
+        other_filters.extend(filter.map(|filter| OtherFilter { filter, presence, relative: None }));
     }
-    rivals
+    other_filters
 }

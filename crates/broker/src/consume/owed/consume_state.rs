@@ -19,7 +19,7 @@ use crate::queue::light_queues::{light_queue, light_queues_of};
 use crate::queue::message_search::{KeyQuery, find_archived};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_queues::{Pair, RESEND_QUEUE_ID, addressee, popped_topic};
+use crate::queue::retry_queues::{GroupTopic, RESEND_QUEUE_ID, addressee, popped_topic};
 use crate::replica::Replica;
 use crate::state::{LeaseTerms, PopQueue, State, child_flags, may_enter_children};
 
@@ -29,7 +29,7 @@ const CANDIDATES_MAX: usize = 1024;
 const ARCHIVED_CANDIDATES_MAX: u64 = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ConsumeState {
     Ready,
     InFlight,
     Retrying,
@@ -41,20 +41,27 @@ pub enum Fate {
 }
 
 /// Returns `None` if the state is unknown. May block on the disk.
-pub fn fate_of(replica: &Replica, index: &IndexFiles, group: &str, message: &RecordView<'_>) -> Option<Fate> {
-    let fate = fate_of_record(replica, group, message).ok()?;
-    if fate != Fate::Passed {
-        return Some(fate);
+pub fn consume_state_of(
+    replica: &Replica,
+    index: &IndexFiles,
+    group: &str,
+    message: &RecordView<'_>,
+) -> Option<ConsumeState> {
+    let consume_state = consume_state_of_record(replica, group, message).ok()?;
+    if consume_state != ConsumeState::Passed {
+        return Some(consume_state);
     }
     let state = replica.state();
-    let Some(newest) = (CopySearch { replica, index, group, message }).newest()? else { return Some(fate) };
+    let Some(newest) = (CopySearch { replica, index, group, message }).newest()? else {
+        return Some(consume_state);
+    };
     let copy = RecordView::parse(&newest).ok()?;
     Some(match copy.topic() {
-        SCHEDULE_TOPIC if still_waits(state, &copy) => Fate::Retrying,
-        SCHEDULE_TOPIC => Fate::Passed,
-        topic if topic == dlq_topic(group) => Fate::Dead,
-        _ => match fate_of_record(replica, group, &copy).ok()? {
-            Fate::Ready => Fate::Retrying,
+        SCHEDULE_TOPIC if still_waits(state, &copy) => ConsumeState::Retrying,
+        SCHEDULE_TOPIC => ConsumeState::Passed,
+        topic if topic == dlq_topic(group) => ConsumeState::Dead,
+        _ => match consume_state_of_record(replica, group, &copy).ok()? {
+            ConsumeState::Ready => ConsumeState::Retrying,
             other => other,
         },
     })
@@ -73,7 +80,7 @@ pub(crate) fn newest_copy_at(
 /// Returns the topics in which a consumer group can have copies of a message.
 pub fn topics_of_copies(state: &State, group: &str, message: &RecordView<'_>) -> Vec<String> {
     let mut topics: Vec<_> =
-        Pair { group, topic: popped_topic(group, message.topic()) }.queues(state).collect();
+        GroupTopic { group, topic: popped_topic(group, message.topic()) }.queues(state).collect();
     topics.extend([retry_topic(group), dlq_topic(group), SCHEDULE_TOPIC.to_owned()]);
     topics.extend(topic_of_child_copies(message).map(str::to_owned));
     topics
@@ -96,38 +103,42 @@ pub fn is_copy_for(group: &str, record: &RecordView<'_>) -> bool {
 }
 
 /// Returns the state of one record, whatever has become of its copies.
-fn fate_of_record(replica: &Replica, group: &str, record: &RecordView<'_>) -> Result<Fate, StoreError> {
+fn consume_state_of_record(
+    replica: &Replica,
+    group: &str,
+    record: &RecordView<'_>,
+) -> Result<ConsumeState, StoreError> {
     Ok(match lite_place(replica, group, record)? {
-        Some((backlog, offset)) if offset >= backlog.next => Fate::Ready,
-        Some((backlog, offset)) if backlog.in_flight.contains(&offset) => Fate::InFlight,
-        _ if is_bound(replica, group, record.topic()) => Fate::Passed,
-        _ => fate_in_light_queues(replica, group, record)?
-            .unwrap_or_else(|| fate_in_queue(replica, group, record)),
+        Some((backlog, offset)) if offset >= backlog.next => ConsumeState::Ready,
+        Some((backlog, offset)) if backlog.in_flight.contains(&offset) => ConsumeState::InFlight,
+        _ if is_bound(replica, group, record.topic()) => ConsumeState::Passed,
+        _ => consume_state_in_light_queues(replica, group, record)?
+            .unwrap_or_else(|| consume_state_in_queue(replica, group, record)),
     })
 }
 
 /// Returns `None` unless the group reads the message through light queues only.
-fn fate_in_light_queues(
+fn consume_state_in_light_queues(
     replica: &Replica,
     group: &str,
     message: &RecordView<'_>,
-) -> Result<Option<Fate>, StoreError> {
+) -> Result<Option<ConsumeState>, StoreError> {
     let offsets = &replica.state().offsets;
     if offsets.get(group, message.topic(), message.queue_id().cast_unsigned()).is_some() {
         return Ok(None);
     }
-    let mut fate = None;
+    let mut consume_state = None;
     let named = light_queues_of(message);
     for name in named.into_iter().filter(|name| offsets.get(group, name, 0).is_some()) {
         let Some(backlog) = light_backlog(replica, group, name).transpose()? else { continue };
         match backlog.child.offset_of(message)? {
-            Some(offset) if offset >= backlog.next => return Ok(Some(Fate::Ready)),
-            Some(offset) if backlog.in_flight.contains(&offset) => return Ok(Some(Fate::InFlight)),
-            Some(_) => fate = Some(Fate::Passed),
+            Some(offset) if offset >= backlog.next => return Ok(Some(ConsumeState::Ready)),
+            Some(offset) if backlog.in_flight.contains(&offset) => return Ok(Some(ConsumeState::InFlight)),
+            Some(_) => consume_state = Some(ConsumeState::Passed),
             None => {}
         }
     }
-    Ok(fate)
+    Ok(consume_state)
 }
 
 /// Returns a group's backlog in a message's lite topic, and the message's offset there. It is `None` unless
@@ -183,13 +194,13 @@ pub(super) fn places_of<'a>(
     Ok(places)
 }
 
-fn fate_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> Fate {
+fn consume_state_in_queue(replica: &Replica, group: &str, record: &RecordView<'_>) -> ConsumeState {
     let backlog = Backlog::replicated(replica, group, record.topic(), record.queue_id().cast_unsigned());
     match record.queue_offset().cast_unsigned() {
-        offset if offset >= backlog.next => Fate::Ready,
-        offset if backlog.is_in_flight(offset) => Fate::InFlight,
-        offset if backlog.is_deferred(offset) => Fate::Deferred,
-        _ => Fate::Passed,
+        offset if offset >= backlog.next => ConsumeState::Ready,
+        offset if backlog.is_in_flight(offset) => ConsumeState::InFlight,
+        offset if backlog.is_deferred(offset) => ConsumeState::Deferred,
+        _ => ConsumeState::Passed,
     }
 }
 

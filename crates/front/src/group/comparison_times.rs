@@ -8,17 +8,17 @@ use raftmq_world::hash::HashMap;
 use tokio::time::Instant;
 
 #[derive(Default)]
-pub(crate) struct TopicSurvey {
+pub(crate) struct TopicComparison {
     pub(super) ended_at: Mutex<Option<Instant>>,
-    /// Held during a survey. It has the time since which the spread has had its former queues.
+    /// Held during a comparison. It has the time since which the spread has had its former queues.
     pub(super) turn: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 #[derive(Default)]
-pub(crate) struct SurveyTimes(Mutex<HashMap<String, Arc<TopicSurvey>>>);
+pub(crate) struct ComparisonTimes(Mutex<HashMap<String, Arc<TopicComparison>>>);
 
-impl SurveyTimes {
-    pub(super) fn of(&self, topic: &str, topics: &Topics) -> Arc<TopicSurvey> {
+impl ComparisonTimes {
+    pub(super) fn of(&self, topic: &str, topics: &Topics) -> Arc<TopicComparison> {
         let mut all = self.0.lock();
         if let Some(known) = all.get(topic) {
             return known.clone();

@@ -4,60 +4,61 @@ use raftmq_message::RecordView;
 use raftmq_message::topic::SCHEDULE_TOPIC;
 use raftmq_store::IndexFiles;
 
-use super::fate::{CopySearch, places_of};
+use super::consume_state::{CopySearch, places_of};
 use crate::queue::filter::Filter;
 use crate::replica::Replica;
 use crate::state::{FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCause};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Passage {
+pub enum PassReason {
     Consumed,
     Filtered,
     Skipped { cause: SkipCause, time_ms: Option<i64> },
     Unknown,
 }
 
-/// Judges a message whose fate is [`Fate::Passed`](super::Fate::Passed). May block on the disk.
-pub(crate) fn passage_of(
+/// Judges a message whose state is [`ConsumeState::Passed`](super::ConsumeState::Passed). May block on the disk.
+pub(crate) fn pass_reason_of(
     replica: &Replica,
     index: &IndexFiles,
     group: &str,
     message: &RecordView<'_>,
-) -> Option<Passage> {
+) -> Option<PassReason> {
     let search = CopySearch { replica, index, group, message };
     let newest = search.newest()?;
     let copy = newest.as_ref().map(|slice| RecordView::parse(slice)).transpose().ok()?;
     let position = copy.as_ref().unwrap_or(message).physical_offset().cast_unsigned();
     let state = replica.state();
-    let judge =
-        |record: &RecordView<'_>, passed: Option<Passage>, matches: &dyn Fn(&FilterTexts) -> Option<bool>| {
-            let mut places = places_of(replica, group, record).ok()?;
-            places.retain(|(topic, queue_id, _)| state.offsets.get(group, topic, *queue_id).is_some());
-            let passages = places.into_iter().map(|(topic, queue_id, offset)| {
-                Place { queue_id, offset, position }.passage(
-                    &state.offsets.skips.history(group, topic),
-                    passed,
-                    matches,
-                )
-            });
-            passages.min_by_key(|passage| *passage != Passage::Consumed).or(passed)
-        };
+    let judge = |record: &RecordView<'_>,
+                 passed: Option<PassReason>,
+                 matches: &dyn Fn(&FilterTexts) -> Option<bool>| {
+        let mut places = places_of(replica, group, record).ok()?;
+        places.retain(|(topic, queue_id, _)| state.offsets.get(group, topic, *queue_id).is_some());
+        let pass_reasons = places.into_iter().map(|(topic, queue_id, offset)| {
+            Place { queue_id, offset, position }.pass_reason(
+                &state.offsets.skips.history(group, topic),
+                passed,
+                matches,
+            )
+        });
+        pass_reasons.min_by_key(|pass_reason| *pass_reason != PassReason::Consumed).or(passed)
+    };
     let has_rule =
-        || state.lanes.family_of(group).is_some_and(|family| family.lanes().any(|lane| lane == group));
+        || state.lanes.lane_set_of(group).is_some_and(|lane_set| lane_set.lanes().any(|lane| lane == group));
     let of_copy = match &copy {
         _ if search.has_deleted_copy_after(position) => return None,
         None if state.groups.is_lane(group) && !has_rule() => return None,
         None => None,
         // Only a reset cancels a waiting retry of a consumer group that still exists.
         Some(copy) if copy.topic() == SCHEDULE_TOPIC => {
-            Some(Passage::Skipped { cause: SkipCause::Reset, time_ms: None })
+            Some(PassReason::Skipped { cause: SkipCause::Reset, time_ms: None })
         }
         // A copy is delivered only to a consumer whose filter matches it.
         Some(copy) => Some(judge(copy, None, &|_| Some(true))?),
     };
     // After a skipped copy, a rewind may have delivered the original again.
     of_copy
-        .filter(|passage| *passage == Passage::Consumed)
+        .filter(|pass_reason| *pass_reason == PassReason::Consumed)
         .or_else(|| judge(message, of_copy, &|filters| matches_any(filters, message)))
 }
 
@@ -75,16 +76,16 @@ struct Place {
 }
 
 impl Place {
-    fn passage(
+    fn pass_reason(
         &self,
         history: &ReadingHistory,
-        mut passed: Option<Passage>,
+        mut passed: Option<PassReason>,
         matches: impl Fn(&FilterTexts) -> Option<bool>,
-    ) -> Passage {
+    ) -> PassReason {
         let read = |filters: &FilterTexts, is_known: bool| match matches(filters).filter(|_| is_known) {
-            Some(true) => Passage::Consumed,
-            Some(false) => Passage::Filtered,
-            None => Passage::Unknown,
+            Some(true) => PassReason::Consumed,
+            Some(false) => PassReason::Filtered,
+            None => PassReason::Unknown,
         };
         let mut is_known = self.position >= history.complete_from;
         let mut filters = &history.filters;
@@ -109,12 +110,13 @@ impl Place {
                         .filter(|span| span.queue_id == self.queue_id && span.offsets.contains(&self.offset))
                     {
                         passed = match span.jump {
-                            Jump::Skip(cause) => Some(Passage::Skipped { cause, time_ms: *time_ms }),
-                            Jump::Unclear => Some(Passage::Unknown),
+                            Jump::Skip(cause) => Some(PassReason::Skipped { cause, time_ms: *time_ms }),
+                            Jump::Unclear => Some(PassReason::Unknown),
                             Jump::Rewind
-                                if passed.unwrap_or_else(|| read(filters, is_known)) == Passage::Consumed =>
+                                if passed.unwrap_or_else(|| read(filters, is_known))
+                                    == PassReason::Consumed =>
                             {
-                                return Passage::Consumed;
+                                return PassReason::Consumed;
                             }
                             Jump::Rewind => None,
                         };
@@ -130,7 +132,7 @@ impl Place {
 
 #[cfg(test)]
 mod tests {
-    use super::Passage::*;
+    use super::PassReason::*;
     use super::*;
     use crate::state::Span;
 
@@ -167,7 +169,7 @@ mod tests {
             let matches =
                 |filters: &FilterTexts| Some(filters.is_empty() || filters.iter().any(|own| own.1 == "a"));
             assert_eq!(
-                Place { queue_id: 0, offset: 5, position: 1 }.passage(&history, None, matches),
+                Place { queue_id: 0, offset: 5, position: 1 }.pass_reason(&history, None, matches),
                 expected,
                 "{history:?}"
             );

@@ -1,4 +1,4 @@
-//! Keeps the spread of a topic current while gRPC producers need it. A planned change stores its spread itself, so a *survey* finds
+//! Keeps the spread of a topic current while gRPC producers need it. A planned change stores its spread itself, so a *comparison* finds
 //! only new topics, and changes such as those of mqadmin. It asks the leaders, because a name server may be outdated.
 
 use std::collections::BTreeSet;
@@ -12,14 +12,14 @@ use raftmq_cluster::call::Call;
 use raftmq_cluster::records::roster;
 use tokio::time::{Instant, timeout};
 
+use super::comparison_times::TopicComparison;
 use super::group_context::GroupContext;
-use super::survey_times::TopicSurvey;
 use crate::reply::Refusal;
 
-/// A send starts a survey in the background if the last one is this old.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
-/// A send waits for a survey if the last one is this old.
-const SURVEY_AGE_MAX: Duration = Duration::from_secs(20);
+/// A send starts a comparison in the background if the last one is this old.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
+/// A send waits for a comparison if the last one is this old.
+const COMPARISON_AGE_MAX: Duration = Duration::from_secs(20);
 /// The same if the stored spread may be wrong.
 const DOUBTED_AGE_MAX: Duration = Duration::from_millis(500);
 /// A new topic is on all its broker groups after this time.
@@ -28,7 +28,7 @@ const ANSWER_PATIENCE: Duration = Duration::from_millis(500);
 /// Producers repeat a send within this time.
 const FORMER_QUEUES_TIME: Duration = Duration::from_secs(20);
 
-impl TopicSurvey {
+impl TopicComparison {
     fn is_older_than(&self, age: Duration) -> bool {
         self.ended_at.lock().is_none_or(|at| at.elapsed() > age)
     }
@@ -41,33 +41,33 @@ impl GroupContext {
         topic: &str,
         is_doubted: bool,
     ) -> Result<(), Refusal> {
-        let survey = self.survey_times.of(topic, &self.state.topics);
+        let comparison = self.comparison_times.of(topic, &self.state.topics);
         let age_max =
-            if is_doubted || !self.state.spreads.has(topic) { DOUBTED_AGE_MAX } else { SURVEY_AGE_MAX };
-        if survey.is_older_than(age_max) {
-            let mut turn = survey.turn.lock().await;
-            if survey.is_older_than(age_max) {
-                Box::pin(self.run_survey(topic, &survey, &mut turn)).await?;
+            if is_doubted || !self.state.spreads.has(topic) { DOUBTED_AGE_MAX } else { COMPARISON_AGE_MAX };
+        if comparison.is_older_than(age_max) {
+            let mut turn = comparison.turn.lock().await;
+            if comparison.is_older_than(age_max) {
+                Box::pin(self.run_comparison(topic, &comparison, &mut turn)).await?;
             }
-        } else if survey.is_older_than(SURVEY_INTERVAL)
-            && let Ok(mut turn) = survey.turn.clone().try_lock_owned()
+        } else if comparison.is_older_than(COMPARISON_INTERVAL)
+            && let Ok(mut turn) = comparison.turn.clone().try_lock_owned()
         {
             let context = self.clone();
             let topic = topic.to_owned();
             // After a failure, the next send starts another one.
-            raftmq_world::spawn(async move { context.run_survey(&topic, &survey, &mut turn).await });
+            raftmq_world::spawn(async move { context.run_comparison(&topic, &comparison, &mut turn).await });
         }
         Ok(())
     }
 
-    async fn run_survey(
+    async fn run_comparison(
         &self,
         topic: &str,
-        survey: &TopicSurvey,
+        comparison: &TopicComparison,
         former_since: &mut Option<Instant>,
     ) -> Result<(), Refusal> {
         self.store_spread(topic, former_since).await?;
-        *survey.ended_at.lock() = Some(Instant::now());
+        *comparison.ended_at.lock() = Some(Instant::now());
         Ok(())
     }
 
@@ -129,23 +129,23 @@ impl GroupContext {
 }
 
 /// Stores the spreads of FIFO topics and of parents before their first send, when one of their broker groups may be down. That send
-/// still makes a survey of its own. Runs until the task is aborted.
-pub(crate) async fn survey_new_topics(context: Arc<GroupContext>) {
+/// still makes a comparison of its own. Runs until the task is aborted.
+pub(crate) async fn compare_new_topics(context: Arc<GroupContext>) {
     let state = &context.state;
-    let mut surveyed = None;
+    let mut compared = None;
     let mut due: Vec<Arc<Topic>> = Vec::new();
     loop {
         context.process.wait_for_tick(CREATION_TIME).await;
         for topic in std::mem::take(&mut due) {
-            let survey = context.survey_times.of(&topic.name, &state.topics);
-            if context.store_spread(&topic.name, &mut *survey.turn.lock().await).await.is_err() {
-                surveyed = None;
+            let comparison = context.comparison_times.of(&topic.name, &state.topics);
+            if context.store_spread(&topic.name, &mut *comparison.turn.lock().await).await.is_err() {
+                compared = None;
                 break;
             }
         }
         let versions = Some([state.topics.version(), context.recorder().read(RecordSet::last_number)]);
-        if versions != surveyed && context.is_leader() && context.has_neighbours() {
-            surveyed = versions;
+        if versions != compared && context.is_leader() && context.has_neighbours() {
+            compared = versions;
             due = state.topics.all();
             due.retain(|topic| (topic.is_parent() || topic.is_fifo()) && !state.spreads.has(&topic.name));
         }

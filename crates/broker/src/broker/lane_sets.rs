@@ -10,11 +10,11 @@ use raftmq_store::StoreError;
 use super::Broker;
 use crate::clients::readers::Protocol;
 use crate::clients::{Audience, Connection, SubscriptionLookup};
-use crate::consume::owed::{Backlog, Fate, may_go_to_relative, newest_copy_at, origin_of};
+use crate::consume::owed::{Backlog, ConsumeState, may_go_to_relative, newest_copy_at, origin_of};
 use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{addressee, is_retry_queue};
-use crate::state::{Family, PopQueue};
+use crate::state::{LaneSet, PopQueue};
 
 /// A preview reads this many messages of a queue to tell whose they are. All further ones count for the lane.
 const PREVIEW_READS_MAX: usize = 20_000;
@@ -53,14 +53,15 @@ impl<C: Connection> Broker<C> {
         reads_max: usize,
     ) -> Result<u64, StoreError> {
         let lane = &queue.group;
-        let Some(family) = self.replica.state().lanes.family_of(lane).filter(|_| !offsets.is_empty()) else {
+        let Some(lane_set) = self.replica.state().lanes.lane_set_of(lane).filter(|_| !offsets.is_empty())
+        else {
             return Ok(0);
         };
         let reader = QueueReader::new(&self.replica, &queue.topic, queue.queue_id);
-        offsets.start = offsets.start.max(reader.offset_from(family.start_of(lane).unwrap_or(0))?);
+        offsets.start = offsets.start.max(reader.offset_from(lane_set.start_of(lane).unwrap_or(0))?);
         offsets.end =
-            offsets.end.min(family.end_of(lane).map_or(Ok(u64::MAX), |end| reader.offset_from(end))?);
-        let is_own = |record: RecordView<'_>| family.owner_of(&record, &mut 0) == lane;
+            offsets.end.min(lane_set.end_of(lane).map_or(Ok(u64::MAX), |end| reader.offset_from(end))?);
+        let is_own = |record: RecordView<'_>| lane_set.owner_of(&record, &mut 0) == lane;
         let mut count = 0;
         for offset in offsets.by_ref().take(reads_max) {
             let slice = reader.unexpired_message(offset)?;
@@ -73,13 +74,13 @@ impl<C: Connection> Broker<C> {
     pub fn lag_of_lanes(&self, base: &str) -> LaneLag {
         let mut lag = LaneLag::default();
         let state = self.replica.state();
-        let family = state.lanes.family_of(base).filter(|family| family.base == base);
-        // A lane that its family has forgotten can still have deferred retries.
+        let lane_set = state.lanes.lane_set_of(base).filter(|lane_set| lane_set.base == base);
+        // A lane that its lane set has forgotten can still have deferred retries.
         let is_lane_of_base = |name: &String| {
             state.groups.get(name).is_some_and(|own| own.lane().is_some_and(|lane| lane.base == base))
         };
         let mut lanes: BTreeSet<_> = state.deferred.groups().into_iter().filter(is_lane_of_base).collect();
-        lanes.extend(family.iter().flat_map(|family| family.lanes()).map(str::to_owned));
+        lanes.extend(lane_set.iter().flat_map(|lane_set| lane_set.lanes()).map(str::to_owned));
         if lanes.is_empty() {
             return lag;
         }
@@ -117,24 +118,24 @@ impl<C: Connection> Broker<C> {
         lag
     }
 
-    /// Returns the member of a consumer group's family that has a message or has had it last, unless there is no family. May block
+    /// Returns the member of a consumer group's lane set that has a message or has had it last, unless there is no lane set. May block
     /// on the disk.
     pub fn holder_of(&self, group: &str, message: &RecordView<'_>) -> Option<String> {
-        let family = self.replica.state().lanes.family_of(group)?;
+        let lane_set = self.replica.state().lanes.lane_set_of(group)?;
         if let Some(name) = addressee(message) {
-            return family.members().find(|member| *member == name).map(str::to_owned);
+            return lane_set.members().find(|member| *member == name).map(str::to_owned);
         }
-        let owner = family.owner_of(message, &mut 0);
-        // The owner's fate tells of its copies too, but not of one that it has passed on.
-        let is_passed = self.fate_of(owner, message) == Some(Fate::Passed)
+        let owner = lane_set.owner_of(message, &mut 0);
+        // The owner's state tells of its copies too, but not of one that it has passed on.
+        let is_passed = self.consume_state_of(owner, message) == Some(ConsumeState::Passed)
             || self.replica.state().groups.get(owner).is_some_and(|lane| lane.is_ended_lane());
         let copy_at =
             |member| Some((newest_copy_at(&self.replica, &self.views.index, member, message)?, member));
-        let last = family.members().filter(|_| is_passed).filter_map(copy_at).max();
+        let last = lane_set.members().filter(|_| is_passed).filter_map(copy_at).max();
         Some(last.map_or(owner, |(_, member)| member).to_owned())
     }
 
-    /// Returns true if a consumer group has deferred messages, and neither its running consumers nor a member of its family would
+    /// Returns true if a consumer group has deferred messages, and neither its running consumers nor a member of its lane set would
     /// take any of them. May block on the disk.
     pub fn has_only_unmatched_deferred(&self, group: &str) -> bool {
         let state = self.replica.state();
@@ -145,7 +146,7 @@ impl<C: Connection> Broker<C> {
         if self.clients.member_count(first) == 0 {
             return false;
         }
-        let family = state.lanes.family_of(first);
+        let lane_set = state.lanes.lane_set_of(first);
         let mut filters: BTreeMap<(&str, String), Vec<Filter>> = BTreeMap::new();
         let mut has_unmatched = false;
         for (queue, offsets) in state.deferred.of_group(group) {
@@ -156,8 +157,8 @@ impl<C: Connection> Broker<C> {
                 let Ok(Some(slice)) = reader.unexpired_message(offset) else { continue };
                 let Ok(record) = RecordView::parse(&slice) else { continue };
                 let origin = origin_of(&queue, &record);
-                let may_pass_on = |family: &&Family| may_go_to_relative(family, first, &queue, &record);
-                let sharers = family.as_deref().filter(may_pass_on).into_iter().flat_map(Family::sharers);
+                let may_pass_on = |lane_set: &&LaneSet| may_go_to_relative(lane_set, first, &queue, &record);
+                let sharers = lane_set.as_deref().filter(may_pass_on).into_iter().flat_map(LaneSet::sharers);
                 for taker in sharers.chain([first]) {
                     let own = filters
                         .entry((taker, origin.to_owned()))
@@ -174,7 +175,7 @@ impl<C: Connection> Broker<C> {
 
     fn reads_retries(&self, group: &str, audience: &Audience) -> bool {
         audience.subscribes_to(&retry_topic(group))
-            || self.clients.consumer_clients(group).iter().any(|own| own.connection.gets_retries_unasked())
+            || self.clients.consumer_clients(group).iter().any(|own| own.connection.is_grpc())
     }
 
     /// Returns the filters with which a consumer group takes the retries of a topic, or did until its consumers stopped.
@@ -182,7 +183,7 @@ impl<C: Connection> Broker<C> {
         let filters = match self.clients.audience(group, None) {
             Some(audience) if !self.reads_retries(group, &audience) => return Vec::new(),
             Some(audience) => {
-                audience.parties.iter().filter_map(|party| party.filter(topic)).cloned().collect()
+                audience.variants.iter().filter_map(|variant| variant.filter(topic)).cloned().collect()
             }
             None => self.delivery_control.own_filters(group, topic),
         };
