@@ -522,7 +522,12 @@ fn restored_first_broker_group_checks_its_users_against_one_that_registers_late(
     cluster.kill(4);
     let broker_a = cluster.restore_first_group();
     wait_until("the logins", || broker_code(broker_a, &kept) == ACCEPTED);
+    let warns = |cluster: &Cluster| {
+        cluster.run(1, "status").1.contains("broker-b has not answered since the restore")
+    };
+    wait_until("the warning", || warns(&cluster));
     cluster.start(&[4]);
+    wait_until("the end of the warning", || !warns(&cluster));
     wait_until("the check", || !cluster.succeed(1, "user list --broker broker-a").contains("bob"));
     for broker in [broker_a, broker_b] {
         wait_until("the logins", || {

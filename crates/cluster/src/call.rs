@@ -507,6 +507,9 @@ pub struct MemberReport {
     pub certificate_faults: Vec<String>,
     #[serde(default)]
     pub ignored_settings: Vec<crate::node::IgnoredSetting>,
+    /// The broker groups that have not answered since this one was restored. Only a leader reports them.
+    #[serde(default)]
+    pub unmerged: Vec<String>,
     pub history: Vec<Throughput>,
     pub archive: Option<Archive>,
     #[serde(default)]

@@ -51,6 +51,8 @@ pub trait MemberPort: Send + Sync {
     fn is_drained(&self) -> bool;
     /// Notes the broker groups that have missed changes, for [`Call::Behind`].
     fn set_behind(&self, brokers: Vec<String>);
+    /// Sets [`MemberReport::unmerged`].
+    fn set_unmerged(&self, brokers: Vec<String>);
 
     fn execute(&self, call: Call) -> BoxFuture<'static, Answer>;
     /// Executes a query on the member of this broker group that runs on another node.

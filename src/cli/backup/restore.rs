@@ -22,8 +22,8 @@ use crate::cli::recover::{
 use crate::output::print_line;
 
 /// A broker group that still runs corrects the restored users. After a restore of the whole cluster, nothing can.
-const REVOCATION_NOTICE: &str = "if you restore the whole cluster, the users and secrets that you have revoked since the backup work \
-     again. Revoke these users and secrets again";
+const REVOCATION_NOTICE: &str = "users and secrets that you have revoked since the backup work again, until another broker \
+     group reports the revocation. Start the other broker groups first, or revoke these users and secrets again";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {

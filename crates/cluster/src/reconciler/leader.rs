@@ -88,6 +88,7 @@ impl Reconciler<'_> {
         self.merge_all(&peers, searches).await?;
         self.report_service(&peers).await?;
         let applied = self.apply_pending().await;
+        self.note_merges(&peers).await?;
         if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
             member.set_behind(self.behind(&peers.cluster_groups, version));
             self.seed_groups_of_settings(&peers).await?;
@@ -216,8 +217,28 @@ impl Reconciler<'_> {
 
     /// Returns the broker groups that may have newer records than this one, if it was restored.
     fn unmerged_since_restore(&self, peers: &Peers<'_>) -> Vec<String> {
-        let expected = self.member.restored_ms().map(|_| self.member.records(|set| peers.expected(set)));
-        expected.into_iter().flatten().filter(|name| !self.has_merged(name)).collect()
+        self.without_noted_merge(peers).into_iter().filter(|name| !self.has_merged(name)).collect()
+    }
+
+    fn without_noted_merge(&self, peers: &Peers<'_>) -> BTreeSet<String> {
+        let Some(since) = self.member.restored_ms().map(i64::cast_unsigned) else { return BTreeSet::new() };
+        let own = self.member.name();
+        self.member.records(|set| {
+            let mut names = peers.expected(set);
+            names.retain(|name| name != own && !roster::has_merged_since(set, own, name, since));
+            names
+        })
+    }
+
+    /// Notes in the log whose records a restored broker group has got, so that its later leaders do not wait for them again.
+    async fn note_merges(&self, peers: &Peers<'_>) -> Result<(), Problem> {
+        let Some(since) = self.member.restored_ms().map(i64::cast_unsigned) else { return Ok(()) };
+        let (merged, unmerged): (Vec<_>, Vec<_>) =
+            self.without_noted_merge(peers).into_iter().partition(|name| self.has_merged(name));
+        self.member.set_unmerged(unmerged);
+        let recorder = self.member.recorder();
+        let note = |peer: &String| roster::merged(recorder.broker, recorder.next_version().max(since), peer);
+        recorder.note(merged.iter().map(note).collect()).await.map_err(unavailable)
     }
 
     async fn seed_groups_of_settings(&self, peers: &Peers<'_>) -> Result<(), Problem> {

@@ -6,6 +6,7 @@ use raftmq_broker::state::{Record, RecordSet, Scope, SubjectKind};
 
 /// Each writer uses a field of its own, so that the earliest entry stays.
 const ENTRY_PREFIX: &str = "entered/";
+const MERGED_PREFIX: &str = "merged/";
 const SERVICE: &str = "service";
 const SIGHTED: &str = "sighted";
 const SEEDED: &str = "seeded";
@@ -72,6 +73,16 @@ pub(crate) fn seeded_generation(set: &RecordSet, broker: &str) -> Option<u64> {
         .of_field(&SubjectKind::Broker.named(broker), SEEDED)
         .find(|record| record.version >= generation_start(set, broker))?;
     Some(u64::from_be_bytes(*record.value.first_chunk()?))
+}
+
+/// Returns the record which says that a restored broker group has got all records of `peer`.
+pub(crate) fn merged(broker: &str, version: u64, peer: &str) -> Record {
+    about(broker, version, &format!("{MERGED_PREFIX}{peer}"), &[])
+}
+
+pub(crate) fn has_merged_since(set: &RecordSet, broker: &str, peer: &str, since: u64) -> bool {
+    let field = format!("{MERGED_PREFIX}{peer}");
+    set.of_field(&SubjectKind::Broker.named(broker), &field).any(|record| record.version >= since)
 }
 
 pub(crate) fn service(broker: &str, version: u64, is_in_service: bool) -> Record {

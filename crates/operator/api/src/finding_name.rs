@@ -31,6 +31,7 @@ pub enum FindingName {
     ChangeWaiting,
     ReplicasMissing,
     ChangesMissed,
+    RestoreUnconfirmed,
     SettingDiffers,
     BrokerOverride,
     UsersDiffer,

@@ -97,6 +97,11 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
             tr!("finding-not-bootstrapped-remedy"),
         )];
     }
+    for other in reports.iter().flat_map(|report| &report.unmerged) {
+        let text = tr!("finding-restore-unconfirmed", other);
+        let remedy = tr!("finding-restore-unconfirmed-remedy", other);
+        found.push(Finding::new(FindingName::RestoreUnconfirmed, Warning, text, remedy));
+    }
     if broker.leader.is_none() {
         let remedy = tr!("finding-no-leader-remedy");
         found.push(Finding::new(FindingName::NoLeader, Critical, tr!("finding-no-leader"), remedy));

@@ -45,6 +45,8 @@ pub(super) struct LastingParts {
     pub(super) journal_followed: Notify,
     /// The broker groups that have missed changes, as this node last saw them while it led the first broker group.
     pub(super) behind: Mutex<Vec<String>>,
+    /// The broker groups that have not answered since a restore, as this member last saw them while it led.
+    pub(super) unmerged: Mutex<Vec<String>>,
 }
 
 pub(crate) struct Members {

@@ -99,6 +99,10 @@ impl MemberPort for LocalMember {
                 .all(|topic| topic.sent_queues() == 0 || !self.is_application_topic(&topic.name))
     }
 
+    fn set_unmerged(&self, brokers: Vec<String>) {
+        *self.lasting.unmerged.lock() = brokers;
+    }
+
     fn set_behind(&self, brokers: Vec<String>) {
         *self.lasting.behind.lock() = brokers;
     }

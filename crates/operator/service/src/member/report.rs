@@ -46,6 +46,7 @@ impl LocalMember {
         let ignored_settings = if status.ready { self.ignored_settings() } else { Vec::new() };
         MemberReport {
             node: status.node_id,
+            unmerged: self.leadership().map(|_| self.lasting.unmerged.lock().clone()).unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             view,
             waits: status.stopped.or(status.pending_reason).or(obstacle.map(str::to_owned)),
