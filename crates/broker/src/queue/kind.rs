@@ -26,6 +26,7 @@ pub enum QueueKind {
 }
 
 /// The topic or light queue that a request names. Its kind comes from the same look-up as its settings, so the two agree.
+#[derive(Clone)]
 pub struct ResolvedTopic {
     pub settings: Arc<Topic>,
     pub kind: QueueKind,
