@@ -269,6 +269,11 @@ impl Group {
         )
     }
 
+    /// Runs `raftmq cluster events` against the admin API of a node and returns its output.
+    pub fn events(&self, via: u64) -> Result<String> {
+        run_raftmq(&["cluster", "events", "--addr", &self.node(via).addr(PortKind::Admin).to_string()], "")
+    }
+
     /// Stops a node, starts it with another program, and waits until all members have caught up.
     pub fn restart_with(&mut self, id: u64, binary: &Path, timeout: Duration) -> Result<()> {
         self.stop_node(id, timeout)?;

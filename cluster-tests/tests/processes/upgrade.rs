@@ -105,13 +105,16 @@ fn rollback_works_until_the_upgrade_is_finished() {
     let has_finished =
         |group: &Group| group.status(3).filter(|own| own.feature_level == u64::from(FEATURE_LEVEL));
     group.wait_for(TIMEOUT, "node 3 to use the level of this build", has_finished).unwrap();
+    // The release checks the tables of a checkpoint before its level, and the leader fills the new table of events at once.
+    let has_event = |group: &Group| group.events(3).ok().filter(|events| events.contains("leader"));
+    group.wait_for(TIMEOUT, "the first event", has_event).unwrap();
+    group.wait_all_caught_up(TIMEOUT).unwrap();
     group.stop_node(3, TIMEOUT).unwrap();
     group.set_binary(3, &released).unwrap();
     if has_new_level {
         let exit = group.run_until_exit(3, &[], TIMEOUT).unwrap();
-        // The release checks the tables of a checkpoint before its level, and the leader fills new ones at once.
-        let refusals = ["does not know: start the newer release again", "reads changes up to feature level"];
-        assert!(exit.code != Some(0) && refusals.iter().any(|text| exit.output.contains(text)), "{exit:?}");
+        let refusal = "does not know: start the newer release again";
+        assert!(exit.code != Some(0) && exit.output.contains(refusal), "{exit:?}");
         group.set_binary(3, &upgraded).unwrap();
     }
     // Without a new level, the release has to read everything even after the upgrade is finished.
