@@ -64,7 +64,7 @@ struct MemberLogins<'a> {
     brokers: &'a Brokers,
     started: Instant,
     peer_records: PeerUserRecords,
-    /// True if the member has heard an up-to-date member since it was last away.
+    /// True if the member has heard from an up-to-date member since it was last away.
     is_confirmed: bool,
     /// The file with the records for which the node refuses users. After a restart, those who know them may be down.
     path: PathBuf,

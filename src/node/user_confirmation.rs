@@ -10,7 +10,8 @@ enum Knowledge {
     None,
     /// The member has looked in vain, so it accepts no login.
     Awaited,
-    /// The member has been in touch with the cluster's journal, directly or through an up-to-date member, and still lacks these changes.
+    /// The member has been in touch with the cluster's journal, directly or through an up-to-date member, and still lacks
+    /// these changes.
     Confirmed(MissedUsers),
 }
 

@@ -118,7 +118,7 @@ pub struct Broker<C: Connection> {
     table_usage: TableUsageMonitor<C>,
     threads: Arc<dyn Threads>,
     role: watch::Receiver<RoleState>,
-    /// Keeps the result of an inventory from overwriting the spreads of a change that has just begun.
+    /// Keeps the result of a comparison from overwriting the spreads of a change that has just begun.
     spread_turn: tokio::sync::RwLock<()>,
 }
 

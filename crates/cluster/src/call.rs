@@ -73,7 +73,8 @@ pub enum Call {
     Records(RecordQuery),
     /// Asks the leader for the lanes that have not ended, and may have consumers.
     UsedLanes,
-    /// Has the first broker group make a change for these broker groups and enter it in its journal. The answer is [`FirstGroupOutcome`].
+    /// Has the first broker group make a change for these broker groups and enter it in its journal. The answer is
+    /// [`FirstGroupOutcome`].
     #[serde(rename = "Decree")]
     ChangeAtFirstGroup {
         request: Box<Request>,
@@ -86,7 +87,8 @@ pub enum Call {
     },
     /// Asks the leader for the revision of the journal that its broker group has reached.
     Followed,
-    /// Asks a member of the first broker group for the [`MissedUsers`](crate::level9::MissedUsers) of a broker group at this revision of the journal.
+    /// Asks a member of the first broker group for the [`MissedUsers`](crate::level9::MissedUsers) of a broker group at this
+    /// revision of the journal.
     UserChanges {
         after: u64,
         needs_leader: bool,
@@ -329,8 +331,8 @@ pub struct FirstGroupOutcome {
     pub result: Result<Value, Problem>,
     /// `None` if the journal does not have the change.
     pub step: Option<JournalStep>,
-    /// The broker groups on which the first broker group will repeat the change, if the cluster has a layout. The caller's copy of the
-    /// layout may lack one of them, and a change outside the journal would then be made there twice.
+    /// The broker groups on which the first broker group will repeat the change, if the cluster has a layout. The caller's
+    /// copy of the layout may lack one of them, and a change outside the journal would then be made there twice.
     #[serde(default)]
     pub followers: Option<BTreeSet<String>>,
 }
@@ -341,9 +343,13 @@ pub enum Order {
     /// An operator is waiting for the result of this request.
     Now(Box<Request>),
     /// The broker group has missed this entry.
-    Late { first_group: String, entry: Box<JournalEntry> },
-    /// The broker group has copied the definitions of the first broker group instead. It now copies the users too, if the first broker group has any,
-    /// because the users that it got at its start may have changed since.
+    Late {
+        #[serde(rename = "home")]
+        first_group: String,
+        entry: Box<JournalEntry>,
+    },
+    /// The broker group has copied the definitions of the first broker group instead. It now copies the users too, if there
+    /// are any, because the users that it got at its start may have changed since.
     Inherited { users_of: Option<String> },
 }
 
@@ -533,6 +539,15 @@ mod tests {
     use raftmq_api::{DeleteTopic, ListTopics, StepDown, TransferLeadership};
 
     use super::*;
+
+    /// Nodes of 0.4.0 use these names, and no golden file has them.
+    #[test]
+    fn calls_keep_their_released_names() {
+        let late = serde_json::from_str::<Order>(r#"{"Late": {"home": "a"}}"#).unwrap_err();
+        assert!(late.to_string().starts_with("missing field `entry`"), "{late}");
+        assert_eq!(serde_json::to_string(&Call::Phases(Vec::new())).unwrap(), r#"{"Eras":[]}"#);
+        assert_eq!(serde_json::to_string(&Call::NextHandoverBatch).unwrap(), r#""NextCargo""#);
+    }
 
     #[test]
     fn new_leader_proves_only_an_action_that_asked_for_it() {

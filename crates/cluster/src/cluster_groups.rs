@@ -1,4 +1,5 @@
-//! [`ClusterGroups`]: the broker groups that share a first broker group. Others may have been founded separately, and share only the name servers.
+//! [`ClusterGroups`]: the broker groups that share a first broker group. Others may have been founded separately, and share
+//! only the name servers.
 
 use std::collections::BTreeSet;
 

@@ -22,8 +22,8 @@ use crate::cli::recover::{
 use crate::output::print_line;
 
 /// A broker group that still runs corrects the restored users. After a restore of the whole cluster, nothing can.
-const REVOCATION_NOTICE: &str = "users and secrets that you have revoked since the backup work again, until another broker \
-     group reports the revocation. Start the other broker groups first, or revoke these users and secrets again";
+const REVOCATION_NOTICE: &str = "the users and secrets that you have revoked since the backup work again, unless a broker \
+     group of the same cluster has kept its data and is running. Otherwise, revoke them again";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RestoreArgs {

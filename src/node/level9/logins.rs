@@ -11,8 +11,8 @@
 //!    its leader has checked them, and so do those of a group that has missed changes of the cluster's journal. A node that
 //!    knows no users and has no replica of that broker group borrows the users that all other broker groups have in common.
 //!
-//! In a cluster that has grown to several broker groups, the third source also needs a confirmation of its users whenever the member was away:
-//! `crates/cluster/src/level9/confirmations.rs`. Without one, the node accepts no login.
+//! In a cluster that has grown to several broker groups, the third source also needs a confirmation of its users whenever
+//! the member was away: `crates/cluster/src/level9/confirmations.rs`. Without one, the node accepts no login.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -138,7 +138,8 @@ impl MemberLogins<'_> {
         true
     }
 
-    /// Returns true if the first broker group cannot bring its changes to this member. The first broker group's own members are away only while they are stopped.
+    /// Returns true if the first broker group cannot bring its changes to this member. Its own members are away only while
+    /// they are stopped.
     fn is_away(&self) -> bool {
         match self.member.running() {
             Ok(RunningMember { server, .. }) => !server.is_serving() && server.state().layout.get().is_none(),

@@ -118,8 +118,8 @@ impl<C: Connection> Broker<C> {
         lag
     }
 
-    /// Returns the member of a consumer group's lane set that has a message or has had it last, unless there is no lane set. May block
-    /// on the disk.
+    /// Returns the member of a consumer group's lane set that has a message or has had it last, unless there is no lane set.
+    /// May block on the disk.
     pub fn holder_of(&self, group: &str, message: &RecordView<'_>) -> Option<String> {
         let lane_set = self.replica.state().lanes.lane_set_of(group)?;
         if let Some(name) = addressee(message) {

@@ -268,7 +268,7 @@ impl Layout {
         expected.map(|(name, _)| name)
     }
 
-    /// Returns the broker groups besides the first broker group that have their first definitions.
+    /// Returns the other broker groups that have their initial definitions.
     pub fn followers(&self) -> BTreeSet<String> {
         let follows = |name: &&String| **name != self.first_group && !self.is_inheriting(name);
         self.expected_groups().filter(follows).cloned().collect()
@@ -299,9 +299,9 @@ impl Layout {
         })
     }
 
-    /// Returns the layout as it holds for the first broker group with this id. A restored first broker group has the layout of other nodes, which may
-    /// still be running. Its members must not register at the name servers of those nodes, so it keeps only the names
-    /// and ports of the broker groups, and the nodes that were decommissioned.
+    /// Returns the layout as it holds for the first broker group with this id. A restored one has the layout of other nodes,
+    /// which may still be running. Its members must not register at the name servers of those nodes, so it keeps only the
+    /// names and ports of the broker groups, and the nodes that were decommissioned.
     pub fn for_first_group(self, first_group_id: &str) -> Self {
         if self.first_group_id == first_group_id {
             return self;

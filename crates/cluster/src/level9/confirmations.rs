@@ -1,5 +1,6 @@
 //! Finds an up-to-date member for one that was away. The files of a node do not tell which users were revoked while that
-//! node was down, and only the leader of the first broker group knows all revocations. So a broker group that returns needs that leader.
+//! node was down, and only the leader of the first broker group knows all revocations. So a broker group that returns needs
+//! that leader.
 //!
 //! A member whose broker group has kept serving needs no more than the word of another member, because the member then accepts no
 //! login that its broker group has ever refused. The name server and the HTTP port of a node take the word of any broker group
@@ -13,9 +14,11 @@ use super::missed_users::{MissedUsers, MissedUsersAnswer};
 use crate::brokers::Brokers;
 use crate::call::Call;
 
-/// Asks the leader of the first broker group, and otherwise the other up-to-date members, which changes of users a member of this node has missed.
+/// Asks the leader of the first broker group, and otherwise the other up-to-date members, which changes of users a member of
+/// this node has missed.
 pub async fn ask_for_missed_users(brokers: &Brokers, broker: &str) -> MissedUsersAnswer {
-    // Without a layout, all broker groups run on the same nodes, so one that has a leader finds a majority of the first broker group.
+    // Without a layout, all broker groups run on the same nodes, so one that has a leader finds a majority of the first
+    // broker group.
     let layout = brokers.node.layout().filter(|layout| layout.live_groups().count() > 1);
     let Some(layout) = layout else { return MissedUsersAnswer::Unneeded };
     let first_group = layout.first_group.as_str();

@@ -1,6 +1,6 @@
-//! Makes the first broker group the one authority for the users, settings, topics and consumer groups of a cluster. A change for the whole
-//! cluster goes to the first broker group first, which enters it in its journal. The leader of the first broker group later repeats the entries on each
-//! broker group that has missed them.
+//! Makes the first broker group the one authority for the users, settings, topics and consumer groups of a cluster. It makes each
+//! change for the whole cluster, and enters it in its journal. Its leader later repeats the entries on each broker group that has
+//! missed them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -160,8 +160,8 @@ pub async fn user_lag(brokers: &Brokers, broker: &str) -> UserLag {
     }
 }
 
-/// Returns the changes of users that any broker group with a leader has missed. The members of the first broker group tell them, and so
-/// does what this node has `remembered`.
+/// Returns the changes of users that any broker group with a leader has missed. The members of the first broker group tell
+/// them, and so does what this node has `remembered`.
 pub async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>) -> MissedUsers {
     let Some(mut cluster_groups) = ClusterGroups::of_several(brokers) else { return MissedUsers::default() };
     // This node's copy of the layout may be from the time when its broker group was still being added.
@@ -183,7 +183,7 @@ pub async fn missed_by_any_group(brokers: &Brokers, remembered: Vec<MissedUsers>
     missed
 }
 
-/// Asks each member of the first broker group for the changes of users after a revision. The first broker group needs no leader for that.
+/// Asks each member of the first broker group for the changes of users after a revision. That needs no leader.
 async fn ask_members_of_first_group(
     brokers: &Brokers,
     directory: &Directory,
@@ -227,7 +227,7 @@ struct Progress {
     followed: BTreeMap<String, u64>,
 }
 
-/// Runs until the future is dropped. It has nothing to do unless this node leads the first broker group of several broker groups.
+/// Runs until the future is dropped. It has nothing to do unless this node leads the first of several broker groups.
 pub(crate) async fn repeat_missed_changes(brokers: &Brokers) {
     let mut progress = Progress::default();
     loop {

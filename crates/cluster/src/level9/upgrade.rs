@@ -13,8 +13,8 @@ use crate::layout::Membership;
 use crate::member::Member;
 use crate::records::{Reach, roster, unavailable};
 
-/// Returns true if the cluster uses records. The leader of the first broker group decides that, as soon as all broker groups can store them and
-/// have reached the end of the journal.
+/// Returns true if the cluster uses records. The leader of the first broker group decides that, as soon as all broker groups
+/// can store them and have reached the end of the journal.
 pub(crate) async fn end_journal(brokers: &Brokers, leader: &Member) -> Result<bool, Problem> {
     let cluster_groups = ClusterGroups::of(&brokers.node);
     let recorder = leader.recorder();

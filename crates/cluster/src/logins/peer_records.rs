@@ -25,8 +25,8 @@ pub fn is_first_group(brokers: &Brokers, broker: &str) -> bool {
 /// Says who has answered one round of questions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Hearing {
-    /// The leader of the first broker group can confirm the users of all. So can a member that has got such a confirmation since it was last away, for its own
-    /// broker group and, if it leads another one, for the first broker group.
+    /// The leader of the first broker group can confirm the users of all. So can a member that has got such a confirmation
+    /// since it was last away, for its own broker group and, if it leads another one, for the first broker group.
     pub is_confirmed: bool,
     pub has_all_leaders: bool,
 }

@@ -107,8 +107,8 @@ pub async fn act_everywhere(
     fan_out.combine_with_late(&plain, results, &late)
 }
 
-/// The first broker group is the writer. While it has no leader, another broker group takes a revocation, or any change of a cluster that
-/// was never scaled. Returns `None` while the cluster uses the journal.
+/// The first broker group is the writer. While it has no leader, another broker group takes a revocation, or any change of a
+/// cluster that was never scaled. Returns `None` while the cluster uses the journal.
 async fn find_writer(
     fan_out: &FanOut<'_>,
     cluster_groups: &ClusterGroups,

@@ -1,5 +1,5 @@
-//! A first broker group that is restored from an old backup does not know the broker groups that it has added since. Until it hears of them,
-//! the scopes of its records leave them out.
+//! A first broker group that is restored from an old backup does not know the broker groups that it has added since. Until
+//! it hears of them, the scopes of its records leave them out.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use raftmq_broker::state::{Record, RecordSet, Scope, SubjectKind};
 
 use crate::records::{is_of_users, roster};
 
-/// Returns the changes of users since the restore, for the broker groups of which the `fetched` records remind the first broker group.
+/// Returns the changes of users since the restore, for the broker groups of which the `fetched` records remind the first
+/// broker group.
 pub(super) fn missed_records(
     set: &RecordSet,
     fetched: &[Record],

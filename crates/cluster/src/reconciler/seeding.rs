@@ -1,5 +1,5 @@
-//! Gives a new broker group the definitions that the first broker group has. Records cannot do that, because much of it is no change for the whole
-//! cluster: it comes from a settings file, from clients, from mqadmin or from an earlier release.
+//! Gives a new broker group the definitions that the first broker group has. Records cannot do that, because much of it is
+//! no change for the whole cluster: it comes from a settings file, from clients, from mqadmin or from an earlier release.
 
 use raftmq_api::Problem;
 use raftmq_broker::metadata::Definition;

@@ -1,5 +1,5 @@
-//! Takes the steps of the running change while this node leads the first broker group. Between changes, it lets the layout follow the
-//! members of the broker groups, which `raftmq member` can change too.
+//! Takes the steps of the running change while this node leads the first broker group. Between changes, it lets the layout
+//! follow the members of the broker groups, which `raftmq member` can change too.
 
 use std::time::Duration;
 

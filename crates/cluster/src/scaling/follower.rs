@@ -1,5 +1,5 @@
-//! Enters this node in the layout, and keeps this node's copy of the layout current. A node without a member of the first broker group
-//! also gets the KV configuration for its name server this way.
+//! Enters this node in the layout, and keeps this node's copy of the layout current. A node without a member of the first
+//! broker group also gets the KV configuration for its name server this way.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ struct Progress<'a> {
 pub(crate) struct Follower {
     /// The reason why the last attempt to get the layout has failed.
     failure: Mutex<Option<String>>,
-    /// The first broker group's KV configuration with its version, while this node has no member of the first broker group.
+    /// The first broker group's KV configuration with its version, while this node has no member of it.
     kv: Mutex<(u64, Arc<KvConfig>)>,
 }
 
@@ -163,7 +163,7 @@ fn is_serving_member(brokers: &Brokers) -> bool {
     })
 }
 
-/// Returns the layout in the table of this node's own member of the first broker group, unless that member has left the first broker group.
+/// Returns the layout in the table of this node's own member of the first broker group, unless that member has left it.
 fn own_layout(brokers: &Brokers) -> Result<Option<Layout>, Problem> {
     let node = &brokers.node;
     let mut running = brokers.all_running().into_iter();

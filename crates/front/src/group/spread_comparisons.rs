@@ -1,5 +1,6 @@
-//! Keeps the spread of a topic current while gRPC producers need it. A planned change stores its spread itself, so a *comparison* finds
-//! only new topics, and changes such as those of mqadmin. It asks the leaders, because a name server may be outdated.
+//! Keeps the spread of a topic current while gRPC producers need it. A planned change stores its spread itself, so a
+//! comparison finds only new topics, and changes such as those of mqadmin. It asks the leaders, because a name server may be
+//! outdated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

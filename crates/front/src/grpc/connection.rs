@@ -56,7 +56,7 @@ pub(crate) enum Entrance {
     Uplink,
 }
 
-/// Serves a connection until it ends, or until the member `port_group` stops.
+/// Serves a connection until it ends, or until the member that owns the port stops.
 pub(crate) async fn serve(
     port_group: Arc<GroupContext>,
     entrance: Entrance,

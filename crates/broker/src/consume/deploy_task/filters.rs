@@ -90,8 +90,8 @@ pub(super) fn contested_filters(
     filters
 }
 
-/// Removes each departed filter once the consumer group and its lane set have passed all that was owed to it, and the running filter of a topic
-/// once it is the only one. With `keeps_last`, the filters that have run last stay.
+/// Removes each departed filter once the consumer group and its lane set have passed all that was owed to it, and the
+/// running filter of a topic once it is the only one. With `keeps_last`, the filters that have run last stay.
 pub(super) async fn forget_passed_filters<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     deployment: &mut Deployment,

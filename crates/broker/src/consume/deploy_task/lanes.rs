@@ -9,7 +9,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
-use super::hand_back::{hand_back, pass_unread_topic};
+use super::defer_unread::{defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
 use super::take_over::{take_dead_letters, take_deferred};
@@ -109,7 +109,7 @@ impl LaneKeeper {
             if let Some(dead_letters) = lane_set.and(parts.replica.state().topics.get(&dlq_topic(name))) {
                 begin_at_lane(parts, leadership, name, name, &dead_letters).await?;
             }
-            let has_more = Box::pin(hand_back(parts, leadership, name, lane.base)).await?;
+            let has_more = Box::pin(defer_unread(parts, leadership, name, lane.base)).await?;
             return Ok(Box::pin(take_dead_letters(parts, leadership, name, lane.base)).await? || has_more);
         }
         if !parts.clients.consumer_ids(name).is_empty() {
@@ -234,8 +234,8 @@ async fn begin_at_lane<C: Connection>(
     parts.begin_queues(leadership, member, topic, start).await
 }
 
-/// Lets the table forget the next ended lane or old rule of a lane set, once the whole lane set has passed its messages. Returns true
-/// if it has forgotten something.
+/// Lets the table forget the next ended lane or old rule of a lane set, once the whole lane set has passed its messages.
+/// Returns true if it has forgotten something.
 pub(super) async fn forget_passed_rules<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,

@@ -8,16 +8,16 @@
 //! | `added_topics` | gives a consumer group its offsets in a topic that a deployment adds |
 //! | `release` | delivers deferred messages |
 //! | `lanes` | gives lanes their offsets, ends idle ones, and forgets their old rules |
-//! | `hand_back` | defers the messages that their owner in a lane set will not read |
+//! | `defer_unread` | defers the messages that their owner in a lane set will not read |
 //! | `take_over` | gives a base group the dead letters and the deferred messages of an ended lane |
 //! | `drains` | ends the drains of processes that have ended |
 //! | `inherited` | the consumer groups whose consumers a new leader may not know yet |
 //! | `parts` | the parts of the broker that the steps use |
 
 mod added_topics;
+mod defer_unread;
 mod drains;
 mod filters;
-mod hand_back;
 mod inherited;
 mod lanes;
 mod parts;

@@ -84,7 +84,7 @@ impl ObjectReview {
         unclaimed
     }
 
-    /// Returns the next objects without a reason to keep it, and first those that have just lost theirs.
+    /// Returns the next objects that have no reason to be kept, and first those that have just lost theirs.
     fn doubtful_objects(&mut self, claimants: &Claimants, rules: &Rules) -> Vec<Object> {
         let list = claimants.objects();
         self.rounds += 1;

@@ -1,5 +1,5 @@
-//! One member's part in the cluster's journal. The first broker group makes each change first and records it. The other broker groups
-//! follow in the same order.
+//! One member's part in the cluster's journal. The first broker group makes each change first and records it. The other
+//! broker groups follow in the same order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use tokio::time::timeout;
 use super::local::{LocalMember, problem_of};
 use super::users::problem_of_change;
 
-/// Changes that are requested at the same time can overtake each other on their way from the first broker group. A change waits for an
-/// earlier one as long as the broker group makes some change within this time.
+/// Changes that are requested at the same time can overtake each other on their way from the first broker group. A change
+/// waits for an earlier one as long as the broker group makes some change within this time.
 const OVERTAKEN_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Returns true if another attempt may have another result.
@@ -172,8 +172,8 @@ impl LocalMember {
         }
     }
 
-    /// Makes the next change of the first broker group's journal. A change that this broker group refuses for good counts as made, so that
-    /// it holds up no later one.
+    /// Makes the next change of the first broker group's journal. A change that this broker group refuses for good counts as
+    /// made, so that it holds up no later one.
     pub(super) async fn follow(&self, step: JournalStep, order: Order) -> Result<Value, Problem> {
         if matches!(order, Order::Now(_)) {
             self.wait_for_revision(step.previous).await;

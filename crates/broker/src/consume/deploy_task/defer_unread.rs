@@ -25,7 +25,7 @@ use crate::state::{
 };
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
-pub(super) async fn hand_back<C: Connection>(
+pub(super) async fn defer_unread<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
