@@ -1,4 +1,4 @@
-"""Deployments of consumers, with the steps of docs/develop/deploy.md.
+"""Deployments of consumers, with the steps of docs/develop/rollouts.md.
 
 A base group always ends with a version that wants all that any earlier version wanted. So every message that
 was deferred on the way has to arrive.

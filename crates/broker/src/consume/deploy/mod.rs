@@ -1,5 +1,5 @@
 //! The rules that decide which messages a reader gets while consumers are deployed: subscriptions that differ, lanes, rate
-//! limits, pauses and drained consumers. `docs/internals/deployments.md` explains the design.
+//! limits, pauses and drained consumers. `docs/internals/deferred-messages.md` explains the design.
 //!
 //! | module | contents |
 //! |---|---|

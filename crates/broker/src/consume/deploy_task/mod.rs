@@ -1,4 +1,4 @@
-//! The *deploy task* is the leader's task for deployments and lanes. `docs/internals/deployments.md` explains the design.
+//! The *deploy task* is the leader's task for deployments and lanes. `docs/internals/deferred-messages.md` explains the design.
 //!
 //! | module | contents |
 //! |---|---|
