@@ -30,21 +30,22 @@ need_raftmq() {
   [[ -f $bin && -x $bin ]] || die "$bin is not an executable file"
 }
 
-# put_table FILE TABLE: replaces the text between the markers in FILE by the content of TABLE
+# put_table FILE TABLE [MARKER]: replaces the text between the markers in FILE by the content of TABLE. MARKER is a regular
+# expression, and matches "table" and "tables" by default.
 put_table() {
-  local text
-  grep -q '^<!-- tables\? -->$' "$1" || die "$1 has no line <!-- table -->, where the content of $2 belongs"
-  text=$(awk -v table="$2" '
+  local text marker=${3:-tables?}
+  grep -qE "^<!-- $marker -->$" "$1" || die "$1 has no line <!-- ${3:-table} -->, where the content of $2 belongs"
+  text=$(awk -v table="$2" -v marker="$marker" '
     !skip { print }
-    /^<!-- tables? -->$/ { while ((getline line < table) > 0) print line; skip = 1 }
-    /^<!-- end of tables? -->$/ { print; skip = 0 }' "$1")
+    $0 ~ "^<!-- " marker " -->$" { while ((getline line < table) > 0) print line; skip = 1 }
+    $0 ~ "^<!-- end of " marker " -->$" { print; skip = 0 }' "$1")
   printf '%s\n' "$text" >"$1"
 }
 
-# put_folded_table FILE TABLE: like put_table, with counts in place of the rows that have no finding
+# put_folded_table FILE TABLE MARKER: like put_table, with counts in place of the rows that have no finding
 put_folded_table() {
-  awk -f "$root/scripts/lib/fold-table.awk" "$2" >"$2.folded"
-  put_table "$1" "$2.folded"
+  awk -v explanations="$root/scripts/lib/failure-notes.tsv" -f "$root/scripts/lib/fold-table.awk" "$2" >"$2.folded"
+  put_table "$1" "$2.folded" "$3"
 }
 
 need_python() {

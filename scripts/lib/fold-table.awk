@@ -1,7 +1,11 @@
 # Folds the first Markdown table of its input, whose sections begin with a row in bold. Only the rows with a finding remain, and one
 # row counts the others, whose cells say only "ok", or "–" for a case that does not apply. If the table has a section "Total", its
-# rows replace that count. Only the footnotes of failures remain.
-BEGIN { FS = "|" }
+# rows replace that count. Only the footnotes of failures remain, with the explanations of -v explanations=FILE (failure-notes.tsv) in
+# place of the tests' messages. A failure that the file does not explain gets no footnote, and a warning.
+BEGIN {
+  FS = "|"
+  while ((getline line < explanations) > 0) if (line !~ /^#/) known[++known_count] = line
+}
 
 function has_finding(    i, cell) {
   for (i = 3; i < NF; i++) {
@@ -12,13 +16,25 @@ function has_finding(    i, cell) {
   return 0
 }
 
-# renumber: returns a row whose footnotes are numbered in the order of their use
-function renumber(row,    result, old) {
+# footnote: returns the mark of the footnote that explains a failure; footnotes are numbered in the order of their use
+function footnote(case_title, message,    i, fields) {
+  for (i = 1; i <= known_count; i++) {
+    split(known[i], fields, "\t")
+    if (fields[1] != case_title || message !~ fields[2]) continue
+    if (!(i in numbers)) { numbers[i] = ++notes; texts[notes] = fields[3] }
+    return " <sup>" numbers[i] "</sup>"
+  }
+  print "warning: add an explanation to " explanations " for \"" case_title "\": " message > "/dev/stderr"
+  return ""
+}
+
+# explain: returns a row whose footnotes are those of the explanations
+function explain(row,    cells, result, old) {
+  split(row, cells, / *\| */)
   gsub(/– <sup>[0-9]+<\/sup>/, "–", row)
-  while (match(row, /<sup>[0-9]+/)) {
-    old = substr(row, RSTART + 5, RLENGTH - 5)
-    if (!(old in numbers)) numbers[old] = ++notes
-    result = result substr(row, 1, RSTART + 4) numbers[old]
+  while (match(row, / <sup>[0-9]+<\/sup>/)) {
+    old = substr(row, RSTART + length(" <sup>")) + 0
+    result = result substr(row, 1, RSTART - 1) footnote(cells[2], messages[old])
     row = substr(row, RSTART + RLENGTH)
   }
   return result row
@@ -27,7 +43,7 @@ function renumber(row,    result, old) {
 !/^\|/ { is_behind_table = 1 }
 
 is_behind_table && /^[0-9]+\. / {
-  if (($0 + 0) in numbers) texts[numbers[$0 + 0]] = substr($0, index($0, " ") + 1)
+  messages[$0 + 0] = substr($0, index($0, " ") + 1)
   next
 }
 
@@ -42,11 +58,12 @@ title == "" { print; next }
 
 title == " **Total** " { totals = totals $0 "\n"; next }
 
-has_finding() { print renumber($0); next }
+has_finding() { findings[++finding_count] = $0; next }
 
 { for (i = 3; i < NF; i++) if ($i ~ /ok/) passed[i]++ }
 
 END {
+  for (i = 1; i <= finding_count; i++) print explain(findings[i])
   if (totals == "") {
     totals = "| All other cases |"
     for (i = 3; i < width; i++) totals = totals " " (passed[i] ? passed[i] " ok" : "–") " |"

@@ -35,9 +35,10 @@ def row(cells: Iterable[str]) -> str:
 
 
 def fold(table: str) -> str:
-    """Replaces the rows that have no finding by counts."""
+    """Replaces the rows that have no finding by counts, and the messages of failures by explanations."""
     program = REPOSITORY / "scripts/lib/fold-table.awk"
-    return subprocess.check_output(["awk", "-f", program], input=table, encoding="utf-8").rstrip("\n")
+    command = ["awk", "-v", f"explanations={program.with_name('failure-notes.tsv')}", "-f", str(program)]
+    return subprocess.check_output(command, input=table, encoding="utf-8").rstrip("\n")
 
 
 def merge_clients(tables: str) -> str:
