@@ -435,7 +435,7 @@ tests:
             exp_annotations:
               summary: >-
                 The task timers of a makes no progress:
-                `raftmq cluster overview` names the cause and the remedy
+                `raftmq status` names the cause and the remedy
               runbook: docs/operate/monitoring.md#task-stalled
       - {alertname: RaftMQTaskStalled, eval_time: 4m, exp_alerts: []}
 

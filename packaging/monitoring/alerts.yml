@@ -128,7 +128,7 @@ groups:
         annotations:
           summary: >-
             The task {{ $labels.task }} of {{ $labels.broker_name }} makes no progress:
-            `raftmq cluster overview` names the cause and the remedy
+            `raftmq status` names the cause and the remedy
           runbook: docs/operate/monitoring.md#task-stalled
 
       - alert: RaftMQDiskFull

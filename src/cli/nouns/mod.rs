@@ -105,9 +105,9 @@ pub(crate) enum TopicVerb {
         #[command(flatten)]
         attributes: TopicAttributes,
     },
-    /// Change the number of a topic's queues. Messages that the producer assigns to queues by the same ordering key stay in order
+    /// Change the number of a topic's queues. Messages that the producer assigns to queues by the same sharding key stay in order
     Resize(Detachable<ResizeTopic>),
-    /// Extend a topic to more broker groups, and keep the order of messages that have the same ordering key
+    /// Extend a topic to more broker groups, and keep the order of messages that have the same sharding key
     Spread(Detachable<SpreadTopic>),
     Delete(DeleteTopic),
 }

@@ -5,9 +5,8 @@ use clap::Command;
 
 /// A task, its command without `raftmq`, and the command of `mqadmin` without name server and cluster, which is empty if it has none.
 pub(crate) const TASKS: &[(&str, &str, &str)] = &[
-    ("See the state of the cluster", "cluster overview", "clusterList"),
-    ("See the cluster's state with a shorter command", "status", ""),
-    ("Fail if something is critical", "cluster overview --check", ""),
+    ("See the state of the cluster", "status", "clusterList"),
+    ("Fail if something is critical", "status --check", ""),
     ("See recent elections and other events", "cluster events", ""),
     ("List the broker groups", "cluster brokers", "clusterList"),
     ("Move all leaders off a node", "cluster step-down 2", ""),
@@ -27,8 +26,7 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
         "topic create Payments --type fifo --retention 7d",
         "updateTopic -t Payments -a +message.type=FIFO",
     ),
-    ("Add queues", "topic change Orders --queues 32", "updateTopic -t Orders -r 32 -w 32"),
-    ("Add queues and keep the order of each key", "topic resize Orders --queues 32", ""),
+    ("Add queues", "topic resize Orders --queues 32", "updateTopic -t Orders -r 32 -w 32"),
     (
         "Extend a topic to another broker group",
         "topic spread Orders --to broker-b",
