@@ -396,7 +396,7 @@ impl Cluster<'_> {
         let hint = |error| {
             anyhow!(
                 "{error}; this command shows only the trial cluster. To see another cluster, run `raftmq \
-             cluster overview`"
+             status`"
             )
         };
         self.dir.check_group().map_err(hint)?;

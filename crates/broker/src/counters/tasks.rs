@@ -81,7 +81,7 @@ impl Task {
                  the messages."
             }
             Self::Checkpoints | Self::SegmentDeletion => {
-                "Check the node's disk. The node's log names the file that cannot be written or deleted."
+                "Check the node's disk. Its diagnostic log names the file that cannot be written or deleted."
             }
             _ => {
                 "If the disk is nearly full, free some space. Otherwise move the leadership to another \

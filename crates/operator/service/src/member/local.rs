@@ -151,7 +151,7 @@ impl LocalMember {
         let outcome = outcome.map_err(|error| ProblemKind::Unavailable.with(error))?;
         outcome.unwrap_or_else(|| {
             Err(ProblemKind::Failed
-                .with("the query has failed because of an internal error: see the node's log"))
+                .with("the query has failed because of an internal error: see the node's diagnostic log"))
         })
     }
 
