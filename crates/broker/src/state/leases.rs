@@ -179,7 +179,7 @@ impl QueueLeases {
     }
 
     /// Adds a message that is not in flight.
-    pub(super) fn insert(&mut self, offset: u64, terms: LeaseTerms) {
+    pub(crate) fn insert(&mut self, offset: u64, terms: LeaseTerms) {
         let (first, bits) = block_and_bit(offset);
         let block = Arc::make_mut(self.blocks.entry(first).or_default());
         match block.last_mut().filter(|last| last.terms == terms) {

@@ -27,7 +27,7 @@ use super::skips::{Jump, ReadingStep, RecordedStep, SkipCause, Span};
 pub(crate) const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
 
 /// Names one delivery of a message in a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Receipt {
     pub offset: u64,
     /// See [`LeaseTerms::popped_ms`].

@@ -8,6 +8,7 @@
 //! | `parts` | the parts of the broker that both tasks use |
 //! | `rounds` | the leader's task that proposes all gathered requests as one change |
 //! | `open_rounds` | the rounds that have no outcome yet |
+//! | `ack_merger` | makes one command of many acknowledgements |
 //! | `waiting` | receives that have found no message yet |
 //! | `plan` | finds the messages for receives, and the commands that lease them |
 //! | `queue_order` | the order in which a receive reads queues: in turn, or by priority |
@@ -19,6 +20,7 @@
 //! | `service` | the operations |
 //! | [`assignment`] | the queues of a consumer that lets the broker assign them |
 
+mod ack_merger;
 pub mod assignment;
 mod confirmations;
 mod expiry;

@@ -123,6 +123,16 @@ impl RoundPlan {
         self.commands.len() - 1
     }
 
+    /// Adds receipts to the last command. Returns false unless that acknowledges messages of the same queue.
+    pub(super) fn extend_last(&mut self, of_queue: &PopQueue, more: &[Receipt]) -> bool {
+        match self.commands.last_mut() {
+            Some(PopCommand::Acknowledge { queue, receipts }) if queue == of_queue => receipts.extend(more),
+            _ => return false,
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(NUMBER_BYTES * 2 * more.len());
+        true
+    }
+
     fn defer(&mut self, queue: PopQueue, offsets: Vec<u64>) {
         let bytes = COMMAND_BYTES + queue.group.len() + queue.topic.len() + NUMBER_BYTES * offsets.len();
         self.bytes_left = self.bytes_left.saturating_sub(bytes);

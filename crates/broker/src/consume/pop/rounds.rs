@@ -12,6 +12,7 @@ use raftmq_world::Mutation;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::ack_merger::AckMerger;
 use super::expiry::ExpirySchedule;
 use super::inbox::{Input, Revision, Settlement, TermsChange};
 use super::open_rounds::{OpenRound, OpenRounds, Participants};
@@ -283,8 +284,10 @@ impl<'a> Rounds<'a> {
     fn plan_settlements(&mut self, purpose: Purpose, round: &mut RoundPlan, participants: &mut Participants) {
         let parts = self.parts;
         let pops = &parts.sources.replica.state().pops;
+        let mut merger = AckMerger::new(round);
         while let Some((command, reply)) = self.settlements_for(purpose).pop_front_if(|_| !round.is_full()) {
             let command = command(round.now_ms);
+            let mut unordered = None;
             if let PopCommand::Acknowledge { queue, .. } | PopCommand::Postpone { queue, .. } = &command {
                 match pops.get(&queue.group, &queue.topic, queue.queue_id) {
                     Some(leases) if leases.is_orderly || is_retry_queue(&queue.topic) => {
@@ -299,7 +302,7 @@ impl<'a> Rounds<'a> {
                         round.changed.insert(queue.clone());
                         plan_suspension(round, &command, &leases);
                     }
-                    Some(_) => {}
+                    Some(leases) => unordered = Some(leases),
                     None => {
                         drop(
                             reply.send(Ok(Mutation::ConfirmLateAcknowledgement
@@ -310,7 +313,7 @@ impl<'a> Rounds<'a> {
                     }
                 }
             }
-            participants.settlements.push((round.push(command), reply));
+            participants.settlements.push((merger.push(round, command, unordered.as_deref()), reply));
         }
     }
 
