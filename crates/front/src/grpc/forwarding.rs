@@ -11,7 +11,7 @@ use raftmq_broker::consume::pop::AnswerReport;
 use raftmq_grpc::pb::Code;
 use raftmq_grpc::{Metadata, Method, ProtoMessage, Request};
 use raftmq_remoting::codes::response;
-use raftmq_remoting::{Command, Ext};
+use raftmq_remoting::{Command, Ext, Serialization};
 use raftmq_world::hash::HashMap;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -234,7 +234,11 @@ impl ForwardedCalls {
 
     pub(crate) fn start(&self, command: Command) {
         let mux = self.mux.clone();
-        let mut answer = Command::response_to(&command, response::SUCCESS);
+        // The request's code is too large for a binary header, but the answer's is not.
+        let mut answer = Command {
+            serialization: Serialization::RocketMq,
+            ..Command::response_to(&command, response::SUCCESS)
+        };
         let mut reply = move |result: CallResult| {
             answer.body = ForwardedResult::new(result, mux.output.accepts_positions()).encode_to_vec().into();
             mux.send_oneway(&answer);
@@ -245,18 +249,21 @@ impl ForwardedCalls {
             Err(failure) => return reply(Err(failure)),
         };
         // The lock keeps the task from removing its entry before that is added.
-        let mut waiting = self.waiting.lock();
-        let own_waiting = self.waiting.clone();
-        let task = raftmq_world::spawn(async move {
+        let waiting = number.map(|number| (number, self.waiting.lock()));
+        let own_entry = number.map(|number| (number, self.waiting.clone()));
+        // The box saves copies of the large future.
+        let task = raftmq_world::spawn(Box::pin(async move {
             let executing = async {
                 let caller = Caller::authenticate(&call, method)?;
                 caller.authorize(&call, &request)?;
                 execute_here(&call, &caller, &request).await
             };
             reply(executing.await);
-            number.and_then(|number| own_waiting.lock().remove(&number));
-        });
-        waiting.extend(number.map(|number| (number, task.abort_handle())));
+            own_entry.and_then(|(number, waiting)| waiting.lock().remove(&number));
+        }));
+        if let Some((number, mut waiting)) = waiting {
+            waiting.insert(number, task.abort_handle());
+        }
     }
 
     fn decode(&self, body: Bytes) -> Result<(Call, Method, Option<u64>, Request), Failure> {

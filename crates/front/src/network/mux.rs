@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 use parking_lot::Mutex;
-use raftmq_remoting::encode::encode_command;
+use raftmq_remoting::encode::{EncodeError, encode_command};
 use raftmq_remoting::{Command, frame};
 use raftmq_world::hash::HashMap;
 use raftmq_world::{ReadHalf, Socket, Stream};
@@ -148,24 +148,17 @@ impl MuxSession {
 
     /// Sends a command that needs no answer.
     pub(crate) fn send_oneway(&self, command: &Command) {
-        let mut frame = BytesMut::new();
-        match encode_command(command, &mut frame) {
-            Ok(()) => self.write(FrameKind::Command, 0, |out| out.put_slice(&frame)),
-            Err(error) => {
-                tracing::warn!(%error, code = command.code, "a command for another member cannot be encoded")
+        self.output.append(|out| {
+            if let Err(error) = write_command(command, out) {
+                tracing::warn!(%error, code = command.code, "a command for another member cannot be encoded");
             }
-        }
+        });
+        self.output.flush_soon();
     }
 
     /// Sends a request and waits for the answer, whose response code may be an error.
     pub(crate) async fn call(&self, request: Command, max_wait: Duration) -> Result<Command, CallError> {
-        let encode = |request: &Command, out: &mut BytesMut| {
-            let mut frame = BytesMut::new();
-            encode_command(request, &mut frame)?;
-            write_frame(out, FrameKind::Command, 0, |out| out.put_slice(&frame));
-            Ok(())
-        };
-        self.output.call_with(&self.calls, request, max_wait, encode).await
+        self.output.call_with(&self.calls, request, max_wait, write_command).await
     }
 
     /// Sends a frame for stream number `stream`. `content` writes its payload.
@@ -189,6 +182,14 @@ fn write_frame(out: &mut BytesMut, kind: FrameKind, stream: u32, content: impl F
     // The length fits into 32 bits: contents are far below 4 GiB.
     let len = (out.len() - start - FRAME_HEADER_BYTES) as u32;
     out[start..start + 4].copy_from_slice(&len.to_le_bytes());
+}
+
+/// Appends the frame of a command, or nothing if the command cannot be encoded.
+fn write_command(command: &Command, out: &mut BytesMut) -> Result<(), EncodeError> {
+    let start = out.len();
+    let mut encoded = Ok(());
+    write_frame(out, FrameKind::Command, 0, |out| encoded = encode_command(command, out));
+    encoded.inspect_err(|_| out.truncate(start))
 }
 
 fn protocol_error(violation: impl std::fmt::Display) -> io::Error {

@@ -93,7 +93,7 @@ impl<R> AuthorityMask<R> {
                 take(&mut frame.before_fields)
             } else if frame.fields > 0 {
                 let count = take(&mut frame.fields);
-                self.field = bytes[..count].iter_mut().fold(self.field, Field::after);
+                self.field = self.field.after_all(&mut bytes[..count]);
                 count
             } else if frame.after_fields > 0 {
                 take(&mut frame.after_fields)
@@ -129,6 +129,22 @@ impl Frame {
 }
 
 impl Field {
+    /// Like [`Self::after`] for each byte, but passes the texts of other headers in one step.
+    fn after_all(mut self, bytes: &mut [u8]) -> Self {
+        let mut position = 0;
+        while position < bytes.len() {
+            if let Self::Text { text: text @ (Text::OtherName | Text::OtherValue), left } = self {
+                let passed = left.min(bytes.len() - position);
+                self = Self::within(text, left - passed);
+                position += passed;
+            } else {
+                self = self.after(&mut bytes[position]);
+                position += 1;
+            }
+        }
+        self
+    }
+
     /// Returns the position after a byte, which it masks if necessary.
     fn after(self, byte: &mut u8) -> Self {
         let (low_bits, has_high_bit) = (usize::from(*byte & 0x7f), *byte & 0x80 != 0);

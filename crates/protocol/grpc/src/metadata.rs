@@ -9,14 +9,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use raftmq_world::Credentials;
 use sha1::Sha1;
 
-const CLIENT_ID: HeaderName = HeaderName::from_static("x-mq-client-id");
-const LANGUAGE: HeaderName = HeaderName::from_static("x-mq-language");
-const CLIENT_VERSION: HeaderName = HeaderName::from_static("x-mq-client-version");
-const DATE_TIME: HeaderName = HeaderName::from_static("x-mq-date-time");
-const AUTHORIZATION: HeaderName = HeaderName::from_static("authorization");
-const VISITED: HeaderName = HeaderName::from_static("x-raftmq-visited");
-const LOOKUP: HeaderName = HeaderName::from_static("x-raftmq-lookup");
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const CLIENT_ID: &str = "x-mq-client-id";
+const LANGUAGE: &str = "x-mq-language";
+const CLIENT_VERSION: &str = "x-mq-client-version";
+const DATE_TIME: &str = "x-mq-date-time";
+const AUTHORIZATION: &str = "authorization";
+const VISITED: &str = "x-raftmq-visited";
+const LOOKUP: &str = "x-raftmq-lookup";
+const TIMEOUT: &str = "grpc-timeout";
+const SIGNATURE_BYTES: usize = 20;
 
 /// The headers of a call. A missing one is empty. Members pass this value on as a protobuf message.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -45,21 +46,28 @@ pub struct Metadata {
 }
 
 impl Metadata {
+    /// Of several headers with one name, the first counts.
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let text = |name: HeaderName| {
-            headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-        };
-        let timeout = headers.get(TIMEOUT).and_then(|value| parse_timeout(value.to_str().ok()?));
-        Self {
-            client_id: text(CLIENT_ID).unwrap_or_default(),
-            language: text(LANGUAGE).unwrap_or_default(),
-            client_version: text(CLIENT_VERSION).unwrap_or_default(),
-            date_time: text(DATE_TIME).unwrap_or_default(),
-            authorization: text(AUTHORIZATION).unwrap_or_default(),
-            visited: text(VISITED).unwrap_or_default(),
-            is_lookup: headers.contains_key(LOOKUP),
-            timeout_ms: timeout.map(|timeout| timeout.as_millis().try_into().unwrap_or(u32::MAX)),
+        let mut metadata = Self::default();
+        let mut previous = None;
+        // One pass costs less than hashing each name. The values of a name follow each other.
+        for (name, value) in headers.iter().filter(|(name, _)| previous.replace(*name) != Some(*name)) {
+            match name.as_str() {
+                CLIENT_ID => metadata.client_id = text_of(value),
+                LANGUAGE => metadata.language = text_of(value),
+                CLIENT_VERSION => metadata.client_version = text_of(value),
+                DATE_TIME => metadata.date_time = text_of(value),
+                AUTHORIZATION => metadata.authorization = text_of(value),
+                VISITED => metadata.visited = text_of(value),
+                LOOKUP => metadata.is_lookup = true,
+                TIMEOUT => {
+                    let timeout = value.to_str().ok().and_then(parse_timeout);
+                    metadata.timeout_ms = timeout.map(|time| time.as_millis().try_into().unwrap_or(u32::MAX));
+                }
+                _ => {}
+            }
         }
+        metadata
     }
 
     /// Leaves out the values that no header can have.
@@ -77,7 +85,11 @@ impl Metadata {
             (LOOKUP, &lookup),
         ];
         let present = values.into_iter().filter(|(_, value)| !value.is_empty());
-        present.filter_map(|(name, value)| Some((name, HeaderValue::from_str(value).ok()?))).collect()
+        present
+            .filter_map(|(name, value)| {
+                Some((HeaderName::from_static(name), HeaderValue::from_str(value).ok()?))
+            })
+            .collect()
     }
 
     pub fn has_visited(&self, broker: &str) -> bool {
@@ -100,14 +112,14 @@ impl Metadata {
     }
 
     pub fn is_signed_with(&self, secret: &str) -> bool {
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let hex = self.authorization_part("Signature").unwrap_or_default();
-        let signature: Option<Vec<_>> = hex.as_bytes().chunks(2).map(byte).collect();
-        signature.is_some_and(|signature| self.mac(secret.as_bytes()).verify_slice(&signature).is_ok())
+        let mut signature = [0; SIGNATURE_BYTES];
+        hex::decode_to_slice(self.authorization_part("Signature").unwrap_or_default(), &mut signature).is_ok()
+            && self.mac(secret.as_bytes()).verify_slice(&signature).is_ok()
     }
 
     pub fn sign(&mut self, credentials: &Credentials) {
-        let signature = upper_hex(&self.mac(credentials.secret_key.as_bytes()).finalize().into_bytes());
+        let signature =
+            hex::encode_upper(self.mac(credentials.secret_key.as_bytes()).finalize().into_bytes());
         let name = &credentials.access_key;
         self.authorization =
             format!("MQv2-HMAC-SHA1 Credential={name}, SignedHeaders={DATE_TIME}, Signature={signature}");
@@ -125,9 +137,10 @@ impl Metadata {
     }
 }
 
-pub(crate) fn upper_hex(bytes: &[u8]) -> String {
-    let digit = |value: u8| char::from(b"0123456789ABCDEF"[usize::from(value)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+/// The lossy conversion is slow, so only invalid text takes it.
+fn text_of(value: &HeaderValue) -> String {
+    let bytes = value.as_bytes();
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
 }
 
 /// Parses gRPC's form of a duration: a number and a letter for its unit.
@@ -173,5 +186,18 @@ mod tests {
         let parsed = ["2999821u", "3S", "1H", "3", "S", ""]
             .map(|text| parse_timeout(text).map(|time| time.as_millis()));
         assert_eq!(parsed, [Some(2999), Some(3000), Some(3_600_000), None, None, None]);
+    }
+
+    #[test]
+    fn first_of_several_equal_headers_counts() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in
+            [(CLIENT_ID, &b"a\xff"[..]), (TIMEOUT, b"2S"), (CLIENT_ID, b"b"), (TIMEOUT, b"3S")]
+        {
+            headers.append(name, HeaderValue::from_bytes(value).unwrap());
+        }
+        let expected =
+            Metadata { client_id: "a\u{fffd}".into(), timeout_ms: Some(2000), ..Metadata::default() };
+        assert_eq!(Metadata::from_headers(&headers), expected);
     }
 }

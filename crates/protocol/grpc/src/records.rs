@@ -10,7 +10,6 @@ use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, KEY_END, PAIR_END, names, split_keys};
 use raftmq_message::record::sys_flag;
 
-use crate::metadata::upper_hex;
 use crate::pb::{self, Code, Encoding, MessageType, Status};
 use crate::values::{duration_from, name_of, timestamp_ms, timestamp_of};
 
@@ -193,7 +192,10 @@ impl PropertyList {
 pub fn message_of(stored: &Bytes, record: &RecordView<'_>, topic: &str, md5: &[u8; 16]) -> pb::Message {
     let is_compressed = record.sys_flag() & sys_flag::COMPRESSED != 0;
     let mut system = pb::SystemProperties {
-        body_digest: Some(pb::Digest { r#type: pb::DigestType::Md5.into(), checksum: upper_hex(md5) }),
+        body_digest: Some(pb::Digest {
+            r#type: pb::DigestType::Md5.into(),
+            checksum: hex::encode_upper(md5),
+        }),
         body_encoding: if is_compressed { Encoding::Gzip } else { Encoding::Identity }.into(),
         born_timestamp: Some(timestamp_of(record.born_timestamp_ms())),
         store_timestamp: Some(timestamp_of(record.store_timestamp_ms())),
