@@ -266,12 +266,16 @@ impl OffsetResetter {
             return Ok(QueueMove { offset, retried: Vec::new() });
         };
         let mut earlier =
-            leases.messages_from(first).map(|(leased, _)| leased).take_while(|leased| *leased < offset);
+            leases.messages_from(0).map(|(leased, _)| leased).take_while(|leased| *leased < offset);
         if !leases.is_orderly && !self.replica.is_light_queue(topic) {
-            return Ok(QueueMove { offset, retried: earlier.collect() });
+            let parcels = self.replica.state().carried.of_queue(topic, *queue_id);
+            let is_stored = |leased: &u64| {
+                *leased >= first || parcels.iter().any(|parcel| parcel.offsets.contains(leased))
+            };
+            return Ok(QueueMove { offset, retried: earlier.filter(is_stored).collect() });
         }
         // These messages have to stay in their queue. That is possible unless the reset passes later ones.
-        let first_lease = earlier.next().filter(|_| offset <= leases.next);
+        let first_lease = earlier.find(|leased| *leased >= first).filter(|_| offset <= leases.next);
         Ok(QueueMove { offset: first_lease.unwrap_or(offset), retried: Vec::new() })
     }
 

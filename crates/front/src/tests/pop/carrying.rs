@@ -89,6 +89,19 @@ async fn receipts_and_attempts_outlive_their_segments() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewind_keeps_the_messages_in_flight_whose_segments_have_expired() {
+    let (f, mut client) = start_with(&["acknowledged", "held"]).await;
+    let held = client.pop(pop_of(2)).await;
+    expire_all(&f).await;
+    client.call_ok(held[0].acknowledgement()).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let first = raftmq_broker::consume::resets::OffsetTarget::Time(0);
+    f.broker.context.broker.resets().rewind_group_offsets("G", &topic, None, first).await.unwrap();
+    assert_eq!(bodies(&client.pop(pop_of(32)).await), ["held"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timers_keep_their_order_ids_and_recall_handles() {
     let (f, mut client) = start_with(&["first"]).await;
     let mut sent = Vec::new();
