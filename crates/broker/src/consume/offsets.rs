@@ -437,12 +437,12 @@ impl PendingOffsets {
     /// a command is dropped.
     pub async fn flush(&self, replica: &Arc<Replica>) {
         let mut leadership = Leadership::current(replica);
-        let lock = match &mut leadership {
+        let mut lock = match &mut leadership {
             Ok(leadership) => in_time(leadership.lock_commits()).await,
             Err(not_serving) => Err(not_serving.clone().into()),
         };
         let ProposalRound { term, waiters, clears, commits } = self.next_proposal_round();
-        let outcome = match &lock {
+        let outcome = match &mut lock {
             _ if clears.is_empty() && commits.is_empty() => Ok(()),
             Ok(lock) => self.propose_round(replica, lock, term, clears, commits).await,
             Err(error) => Err(error.clone()),
@@ -465,7 +465,7 @@ impl PendingOffsets {
     async fn propose_round(
         &self,
         replica: &Replica,
-        lock: &CommitLock<'_>,
+        lock: &mut CommitLock<'_>,
         term: u64,
         clears: Vec<Vec<AppliedReset>>,
         commits: Vec<Vec<OffsetCommit>>,
@@ -478,6 +478,14 @@ impl PendingOffsets {
         }
         let mut outcome = Ok(());
         for batch in commits {
+            // A round of pops relies on the leases with which it was planned.
+            let lease_lock;
+            let lock: &Leadership = if ends_leases(replica, &batch) {
+                lease_lock = in_time(lock.lock_leases()).await?;
+                &lease_lock
+            } else {
+                lock
+            };
             let change = commit_change(replica, batch.clone()).map_err(Error::from);
             match change.and_then(|change| self.with_late_starts(change, replica, &batch)) {
                 Err(error) => {
@@ -506,12 +514,15 @@ impl PendingOffsets {
     }
 }
 
+fn ends_leases(replica: &Replica, commits: &[OffsetCommit]) -> bool {
+    let pops = &replica.state().pops;
+    commits.iter().any(|commit| pops.get(&commit.group, &commit.topic, commit.queue_id).is_some())
+        && replica.group().feature_level() >= RETRIES_FEATURE_LEVEL
+}
+
 /// Returns the change that stores offsets. It ends the leases below them, which would set them back later.
 fn commit_change(replica: &Replica, commits: Vec<OffsetCommit>) -> Result<Change, raftmq_raft::ChangeError> {
-    let pops = &replica.state().pops;
-    let has_leases =
-        commits.iter().any(|commit| pops.get(&commit.group, &commit.topic, commit.queue_id).is_some());
-    if has_leases && replica.group().feature_level() >= RETRIES_FEATURE_LEVEL {
+    if ends_leases(replica, &commits) {
         Change::new::<Pops>(&PopCommand::Commit(commits))
     } else {
         Change::new::<Offsets>(&OffsetCommand::Commit(commits))

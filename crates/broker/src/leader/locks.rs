@@ -89,3 +89,9 @@ impl CopyLock<'_> {
         self.leadership.lock_leases().await
     }
 }
+
+impl CommitLock<'_> {
+    pub(crate) async fn lock_leases(&mut self) -> LeaseLock<'_> {
+        self.leadership.lock_leases().await
+    }
+}

@@ -381,3 +381,23 @@ async fn pop_passes_over_many_queues_with_the_longest_names() {
     assert_eq!(bodies(&client.pop(header).await), ["yes"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commit_of_earlier_messages_makes_no_later_acknowledgement_fail() {
+    let (f, mut client) = start_with(&["job"; 160]).await;
+    let mut puller = f.client().await;
+    for round in 0..20 {
+        let held = client.pop(pop_of(8)).await;
+        let offset = (8 * round + 2).to_string();
+        let fields = [("consumerGroup", "G"), ("topic", "T"), ("queueId", "0"), ("commitOffset", &offset)];
+        puller.write([Command::request(request::UPDATE_CONSUMER_OFFSET, fields.into_iter().collect())]).await;
+        client.write(held.iter().map(Held::acknowledgement)).await;
+        let mut refused = 0;
+        for _ in &held {
+            refused += usize::from(client.read_answer().await.code != response::SUCCESS);
+        }
+        assert!(refused <= 2, "{refused} acknowledgements are refused in round {round}");
+        puller.read_answer().await;
+    }
+    f.stop().await;
+}
