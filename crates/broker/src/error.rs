@@ -27,8 +27,8 @@ pub(crate) fn reason_of_unknown_outcome(error: &ProposeError) -> String {
 pub enum NotServing {
     #[error("this broker is stopping")]
     Stopping,
-    /// This member was elected, but has not yet applied and dispatched all entries of earlier terms.
-    #[error("this broker has just become the leader and is not ready yet")]
+    /// This member was elected, but has no leases, or has not yet applied and dispatched all entries of earlier terms.
+    #[error("this broker has just become the leader and is not ready yet, or it cannot reach a majority")]
     NotReady,
     #[error("this broker hands leadership over to another node")]
     TransferringLeadership,
