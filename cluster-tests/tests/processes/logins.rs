@@ -392,7 +392,7 @@ fn overview_names_the_users_that_differ_until_they_are_copied() {
 fn restored_group_gets_the_users_that_were_changed_since_its_backup() {
     let mut cluster = separate_groups();
     let unchanged = [cluster.manage(2, "user add viewer --role view")];
-    cluster.manage(2, "backup backups");
+    assert!(cluster.manage(2, "backup backups").contains("broker-a is left out"));
     let tokens = cluster.replace_initial_logins(1);
     cluster.stop(2);
     fs::remove_dir_all(cluster.folder.path("n2")).unwrap();

@@ -7,7 +7,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use raftmq_api::text::format_bytes;
-use raftmq_api::{Problem, ProblemKind};
+use raftmq_api::{Broker, ListBrokers, Page, Problem, ProblemKind, Service, split_answer};
 use raftmq_world::World;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -16,10 +16,12 @@ use super::manifest::{COMPLETE_FILE, Manifest, Part, UNFINISHED_FILE};
 use crate::causes::with_causes;
 use crate::cli::log_reader::members::{Expired, MembersLog, confirmed_end, describe};
 use crate::cli::log_reader::{Extent, Found, Frame, Frames};
+use crate::cli::operations::terminal::note;
 use crate::cli::target::TargetArgs;
 use crate::config::values::size;
 use crate::http::commit_log::CommitLogView;
 use crate::http_client::group::AdminClient;
+use crate::http_client::remote::RemoteService;
 use crate::output::print_line;
 use crate::storage::location::Location;
 
@@ -67,6 +69,17 @@ pub(crate) async fn run(args: &BackupArgs, world: &World) -> anyhow::Result<()> 
     let node = target.node(args.broker.clone()).await?;
     let groups = node.groups_of_cluster().await?;
     let root = Location::open(&args.place, true)?;
+    if args.broker.is_none() {
+        let service = RemoteService::new(target.world.network.clone(), vec![node.addr.clone()]);
+        let listed = listed_brokers(&service).await.unwrap_or_default();
+        for Broker { name, .. } in
+            listed.iter().filter(|broker| groups.iter().all(|(own, _)| *own != broker.name))
+        {
+            note(&format!(
+                "warning: {name} is left out, because it is not in this node's layout. Back it up at one of its own nodes"
+            ));
+        }
+    }
     // The failure of one group does not keep the others from being backed up.
     let mut failures = Vec::new();
     let mut kind = ProblemKind::Failed;
@@ -81,6 +94,12 @@ pub(crate) async fn run(args: &BackupArgs, world: &World) -> anyhow::Result<()> 
     }
     ensure!(failures.is_empty(), kind.with(failures.join("\n")));
     Ok(())
+}
+
+/// Includes the broker groups that only share the name servers. Returns `None` if the node cannot list them.
+async fn listed_brokers(service: &RemoteService) -> Option<Vec<Broker>> {
+    let answer = service.execute(ListBrokers::default().into()).await.ok()?;
+    Some(split_answer::<Page<Broker>>(&answer).ok()?.0.items)
 }
 
 /// Refuses a place that looks like a subcommand, unless a directory of that name has files already.

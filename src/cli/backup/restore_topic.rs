@@ -130,6 +130,9 @@ pub(super) async fn run(
             "light queues are not restored, so their consumers do not get {listed} of the backup"
         ))?;
     }
+    print_line(
+        "delayed messages that were still waiting, and transactions that were still open, are not restored",
+    )?;
     Ok(print_line("consumer groups do not get their offsets back: see `raftmq offset reset --help`")?)
 }
 
