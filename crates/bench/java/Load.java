@@ -14,6 +14,7 @@ import java.util.StringJoiner;
  *                             loads use these clients, and the same command returns to them at once
  * blocking THREADS SECONDS    each thread waits for the acknowledgement of its send
  * async IN_FLIGHT SECONDS     one thread keeps this many sends in flight
+ * sustained UNREAD SECONDS    one thread sends, and waits while this many messages have not been consumed
  * rate PER_SECOND SECONDS     one thread sends on a fixed schedule
  * close                       stops all clients
  * </pre>
@@ -67,7 +68,7 @@ public final class Load {
         } else if (words.length == 3) {
             return measure(words[0], Integer.parseInt(words[1]), Double.parseDouble(words[2]));
         } else {
-            throw new IllegalArgumentException("expected: blocking|async|rate NUMBER SECONDS");
+            throw new IllegalArgumentException("expected: blocking|async|sustained|rate NUMBER SECONDS");
         }
         return Map.of();
     }
@@ -103,8 +104,9 @@ public final class Load {
         switch (kind) {
             case "blocking" -> current.sendBlocking(number);
             case "async" -> current.sendAsync(number);
+            case "sustained" -> current.sendSustained(number, IDLE_SECONDS);
             case "rate" -> current.sendAtRate(number);
-            default -> throw new IllegalArgumentException("expected blocking, async or rate, got " + kind);
+            default -> throw new IllegalArgumentException("unknown load: " + kind);
         }
         return current.finish(IDLE_SECONDS);
     }

@@ -8,6 +8,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
@@ -18,8 +19,8 @@ final class Measurement {
     private static final int BODY_BYTES = 1024;
     /** Bodies are slices of these bytes, which are far more than a batch, so that none can be compressed. */
     private static final byte[] RANDOM_BYTES = new byte[16 << 20];
-    /** At a fixed rate, sends beyond this many in flight wait, and the wait is part of their latency. */
-    private static final int FIXED_RATE_IN_FLIGHT_MAX = 1024;
+    /** Sends beyond this many in flight wait. At a fixed rate, the wait is part of their latency. */
+    private static final int IN_FLIGHT_MAX = 1024;
     private static final ExecutorService THREADS = Executors.newCachedThreadPool();
 
     static {
@@ -32,6 +33,8 @@ final class Measurement {
     private final AtomicReference<Throwable> firstFailure = new AtomicReference<>();
     private final Tally acked = new Tally();
     private final Tally delivered = new Tally();
+    /** Gains a permit with the first delivery of each message, and with each failed send. */
+    private final Semaphore room = new Semaphore(0);
     private final long began = System.nanoTime();
     private final long deadline;
 
@@ -58,9 +61,21 @@ final class Measurement {
         slots.acquire(inFlight);
     }
 
+    /** Ends when the consumer has all messages, or has got none for `idleSeconds`. So both have the same rate. */
+    void sendSustained(int unread, int idleSeconds) throws InterruptedException {
+        Semaphore slots = new Semaphore(IN_FLIGHT_MAX);
+        room.release(unread);
+        while (System.nanoTime() < deadline && room.tryAcquire(idleSeconds, TimeUnit.SECONDS)) {
+            slots.acquire();
+            sendOneAsync(System.nanoTime(), slots);
+        }
+        slots.acquire(IN_FLIGHT_MAX);
+        room.tryAcquire(unread, idleSeconds, TimeUnit.SECONDS);
+    }
+
     /** Latencies count from the time at which a send was due, so a pause shows in all that it delays. */
     void sendAtRate(int rate) throws InterruptedException {
-        Semaphore slots = new Semaphore(FIXED_RATE_IN_FLIGHT_MAX);
+        Semaphore slots = new Semaphore(IN_FLIGHT_MAX);
         for (long due = began; due < deadline; due = began + sent.get() * 1_000_000_000L / rate) {
             while (System.nanoTime() < due) {
                 LockSupport.parkNanos(due - System.nanoTime());
@@ -68,7 +83,7 @@ final class Measurement {
             slots.acquire();
             sendOneAsync(due, slots);
         }
-        slots.acquire(FIXED_RATE_IN_FLIGHT_MAX);
+        slots.acquire(IN_FLIGHT_MAX);
     }
 
     private void sendOneBlocking() {
@@ -89,6 +104,7 @@ final class Measurement {
                 acked.add(number, due);
             } else {
                 firstFailure.compareAndSet(null, failure);
+                room.release();
             }
             slots.release();
         };
@@ -108,8 +124,8 @@ final class Measurement {
 
     /** Ignores the messages of other measurements. */
     void receive(ByteBuffer body) {
-        if (body.remaining() == BODY_BYTES && body.getLong() == id) {
-            delivered.add(body.getInt(), body.getLong());
+        if (body.remaining() == BODY_BYTES && body.getLong() == id && delivered.add(body.getInt(), body.getLong())) {
+            room.release();
         }
     }
 

@@ -9,12 +9,12 @@ final class Tally {
     private int count;
     private long lastNanos;
 
-    /** Counts a message, unless it is counted already. */
-    void add(int number, long dueNanos) {
+    /** Counts a message. Returns false if it is counted already. */
+    boolean add(int number, long dueNanos) {
         long now = System.nanoTime();
         synchronized (this) {
             if (numbers.get(number)) {
-                return;
+                return false;
             }
             numbers.set(number);
             if (count == latencies.length) {
@@ -22,6 +22,7 @@ final class Tally {
             }
             latencies[count++] = now - dueNanos;
             lastNanos = now;
+            return true;
         }
     }
 

@@ -30,6 +30,7 @@ def all_rows(rate: int) -> list[Row]:
         Row("blocking-1", "1 blocking thread", "remoting", "blocking 1"),
         Row("blocking-64", "64 blocking threads", "remoting", "blocking 64"),
         Row("async", "1,024 asynchronous", "remoting", "async 1024"),
+        Row("sustained", "as fast as the consumer", "remoting", "sustained 2048"),
         Row("fixed-rate", f"{rate:,} a second", "remoting", f"rate {rate}"),
         Row("connections-64", "64 connections", "generator", sends(64, 1, 1024)),
         Row("connections-1000", "1,000 connections", "generator", sends(1000, 1, 1024)),
