@@ -11,6 +11,7 @@ from bench.benchmarks.security import secured
 from bench.loads import sends
 from bench.systems import RaftMq, System, new_folder, raftmq
 from lib import remoting
+from lib.broker_group import NODES
 from lib.commands import find_raftmq, note
 
 OPTIONS = {"--seconds": 1.5, "--port-offset": 21000}
@@ -40,10 +41,11 @@ def train(system: RaftMq, args: Namespace) -> None:
     for load in loads(args.seconds):
         note(load)
         system.run(load)
-    leader = system.group.client_address(system.leader + 1)
-    grpc = System(system.generator, leader, address_flag="--addr", login=system.login)
-    for load in ["send", "receive"]:
-        grpc.run(f"grpc --topic grpc --load {load} --messages 10000")
+    # Two of three gRPC clients are connected to a follower, which forwards their calls.
+    for node in NODES:
+        grpc = System(system.generator, system.group.client_address(node), address_flag="--addr", login=system.login)
+        for load in ["send", "receive"]:
+            grpc.run(f"grpc --topic grpc --load {load} --messages 10000")
 
 
 def send_and_filter(address: str, topic: str) -> None:
