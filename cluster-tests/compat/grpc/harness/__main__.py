@@ -53,8 +53,7 @@ async def run(arguments: argparse.Namespace) -> bool:
         print(failover.tables())
         return nothing_lost
     if arguments.command == "speed":
-        for name in arguments.against:
-            await (speed.measure_raftmq if name == "raftmq" else speed.measure_rocketmq)(arguments.port_offset)
+        await speed.measure(arguments.against, arguments.only, arguments.port_offset)
         print(speed.tables())
         return True
     passed = {name: await suite.run_cases(name, clients, arguments.only, arguments.port_offset) for name in arguments.against}
