@@ -28,9 +28,11 @@ def sampling(pid: int, folder: Path) -> Iterator[list[str]]:
     """Yields the samples, each with the name of its thread and the functions on its stack."""
     stacks: list[str] = []
     file = folder / f"{pid}.samples"
-    with attached(pid, file, "record", "--no-buildid", "--event", "cpu-clock", "--freq", "1000", "--call-graph", "dwarf,32768"):
+    options = ["--no-buildid", "--event", "cpu-clock", "--freq", "1000", "--call-graph", "dwarf,32768"]
+    with attached(pid, file, "record", *options):
         yield stacks
-    stacks += run("perf", "script", "--input", file, "--no-inline", "--fields", "comm,ip,sym").strip().split("\n\n")
+    text = run("perf", "script", "--input", file, "--no-inline", "--fields", "comm,ip,sym")
+    stacks += text.strip().split("\n\n")
 
 
 @contextmanager

@@ -47,19 +47,24 @@ LEADER_STAGES = [
     Stage("one producer's keys, under their lock", "ProducerKeys"),
     Stage("waiting for any lock", r"lock(_shared|_exclusive)?_slow|lock_contended"),
 ]
-FOLLOWER_STAGES = [Stage("a follower's core, with its append", "RaftCore"),
-                   Stage("a follower's connection to the leader", "EndpointInner")]
+FOLLOWER_STAGES = [
+    Stage("a follower's core, with its append", "RaftCore"),
+    Stage("a follower's connection to the leader", "EndpointInner"),
+]
 STAGES = [stage.name for stage in LEADER_STAGES + FOLLOWER_STAGES]
 
 
 def divide(total_us: float, stacks: list[str], stages: list[Stage]) -> dict[str, float]:
     """Divides the CPU time of a process among the stages, by their shares of the samples."""
-    counts = Counter(next((stage for stage in stages if re.search(stage.pattern, stack)), None) for stack in stacks)
+    counts = Counter(
+        next((stage for stage in stages if re.search(stage.pattern, stack)), None) for stack in stacks
+    )
     if not any(CORE.pattern in stack for stack in stacks):
         raise Failure("no sample is from openraft: name a binary with symbols in RAFTMQ_BIN")
     counts[CORE] += counts[APPEND]
     sample_us = total_us / len(stacks)
-    return {PARALLEL: counts[None] * sample_us} | {stage.name: counts[stage] * sample_us / stage.instances for stage in stages}
+    costs = {stage.name: counts[stage] * sample_us / stage.instances for stage in stages}
+    return costs | {PARALLEL: counts[None] * sample_us}
 
 
 def messages_of(system: RaftMq, load: str) -> int:
@@ -70,7 +75,7 @@ def messages_of(system: RaftMq, load: str) -> int:
 
 
 def measure(system: RaftMq, folder: Path, load: str) -> tuple[int, dict[str, float]]:
-    """Runs a load twice, because sampling takes CPU time itself. Returns the messages of both runs, and the figures."""
+    """Runs a load twice, as sampling takes CPU time. Returns the messages of both runs, and the figures."""
     leader = system.pids[system.leader]
     follower = system.pids[system.leader - 1]
     with sampling(leader, folder) as of_leader, sampling(follower, folder) as of_follower:
@@ -80,8 +85,10 @@ def measure(system: RaftMq, folder: Path, load: str) -> tuple[int, dict[str, flo
         messages = messages_of(system, load)
         meter.stop()
     costs = meter.per_message(messages)
-    figures = divide(costs["follower_us"], of_follower, FOLLOWER_STAGES) | divide(costs["leader_us"], of_leader, LEADER_STAGES)
-    return sampled + messages, figures | {name: 1000 * counts[event] / messages for name, event in EVENTS.items()}
+    figures = divide(costs["follower_us"], of_follower, FOLLOWER_STAGES)
+    figures |= divide(costs["leader_us"], of_leader, LEADER_STAGES)
+    figures |= {name: 1000 * counts[event] / messages for name, event in EVENTS.items()}
+    return sampled + messages, figures
 
 
 def cell(us: float) -> str:
@@ -96,15 +103,26 @@ def main(args: Namespace) -> None:
         system.send(f"{sends(4, 256, 128)} --seconds 2")
         for turn, size in enumerate(in_turn(SIZES, args.rounds)):
             topic = f"--topic stages-{turn}"
-            sent, figures = measure(system, folder, f"{topic} {sends(4, 256, SIZES[size])} --warmup 0 --seconds {args.seconds}")
+            sent, figures = measure(
+                system, folder, f"{topic} {sends(4, 256, SIZES[size])} --warmup 0 --seconds {args.seconds}"
+            )
             results.add("send", size, figures)
-            _, figures = measure(system, folder, f"pop {topic} --consumers 16 --messages {min(sent // 3, POPPED_MAX)}")
+            _, figures = measure(
+                system, folder, f"pop {topic} --consumers 16 --messages {min(sent // 3, POPPED_MAX)}"
+            )
             results.add("pop", size, figures)
     columns = [(load, size) for load in ("send", "pop") for size in SIZES]
-    if missing := [name for name in STAGES if not any(any(results[load, size, name]) for load, size in columns)]:
+    if missing := [
+        name for name in STAGES if not any(any(results[load, size, name]) for load, size in columns)
+    ]:
         note(f"no sample is from {'; '.join(missing)}: check that the patterns still match the code")
-    rows = [[name, *(cell(results.median(*column, name)) for column in columns)] for name in [*STAGES, PARALLEL]]
-    rows += [[f"{name} for 1,000 messages", *(f"{results.median(*column, name):.0f}" for column in columns)] for name in EVENTS]
+    rows = [
+        [name, *(cell(results.median(*column, name)) for column in columns)] for name in [*STAGES, PARALLEL]
+    ]
+    rows += [
+        [f"{name} for 1,000 messages", *(f"{results.median(*column, name):.0f}" for column in columns)]
+        for name in EVENTS
+    ]
     slowest = [max(results.median(*column, name) for name in STAGES) for column in columns]
     rows.append(["**projected messages a second**", *(f"**{round(1e6 / us, -4):,.0f}**" for us in slowest)])
     publish(table(["µs for a message", *map(", ".join, columns)], rows), "bench-stages", args.write)

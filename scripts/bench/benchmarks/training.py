@@ -43,7 +43,8 @@ def train(system: RaftMq, args: Namespace) -> None:
         system.run(load)
     # Two of three gRPC clients are connected to a follower, which forwards their calls.
     for node in NODES:
-        grpc = System(system.generator, system.group.client_address(node), address_flag="--addr", login=system.login)
+        address = system.group.client_address(node)
+        grpc = System(system.generator, address, address_flag="--addr", login=system.login)
         for load in ["send", "receive"]:
             grpc.run(f"grpc --topic grpc --load {load} --messages 10000")
 
