@@ -106,7 +106,9 @@ fn rollback_works_until_the_upgrade_is_finished() {
         |group: &Group| group.status(3).filter(|own| own.feature_level == u64::from(FEATURE_LEVEL));
     group.wait_for(TIMEOUT, "node 3 to use the level of this build", has_finished).unwrap();
     // The release checks the tables of a checkpoint before its level, and the leader fills the new table of events at once.
-    let has_event = |group: &Group| group.events(3).ok().filter(|events| events.contains("leader"));
+    let has_event = |group: &Group| {
+        group.events(3).ok().filter(|events| events.contains("elected") || events.contains("leadership"))
+    };
     group.wait_for(TIMEOUT, "the first event", has_event).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     group.stop_node(3, TIMEOUT).unwrap();
