@@ -36,9 +36,9 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 const READ_BYTES_MAX: usize = 16 << 10;
 /// A request is refused after this long without a turn, which is before commands give up.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(4);
-/// A connection is closed this long after its first bytes, or after this long without any; browsers open connections in advance.
-/// Answers take milliseconds, and a client that needs more time can connect again.
-const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
+/// A connection is closed this long after the first bytes of its last request, or after this long without any; browsers open
+/// connections in advance. Answers take milliseconds, and a client that needs more time can connect again.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Takes over the connection of a gRPC client.
 pub(super) type GrpcHandler = Arc<dyn Fn(Stream, SocketAddr) + Send + Sync>;
@@ -105,9 +105,9 @@ impl Listener for LimitedListener {
             found.is_encrypted.store(stream.is_encrypted(), Ordering::Relaxed);
             Some(stream)
         }) as BoxFuture<'static, _>);
-        let deadline = Box::pin(tokio::time::sleep(CONNECTION_LIFETIME));
+        let deadline = Box::pin(tokio::time::sleep(REQUEST_TIME_MAX));
         let displacement = MaybeDone::Future(state.share.wait_for_displacement().boxed());
-        (TimeLimitedStream { stream, state, displacement, deadline, has_read: false, _permit: permit }, peer)
+        (TimeLimitedStream { stream, state, displacement, deadline, _permit: permit }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -162,14 +162,13 @@ impl Connected<IncomingStream<'_, LimitedListener>> for Peer {
     }
 }
 
-/// A connection that fails once its lifetime is over, or another one has displaced it.
+/// A connection that fails once its time is over, or another one has displaced it.
 pub(super) struct TimeLimitedStream {
     /// The handshake, which runs at the first use, and then the stream unless the handshake has failed.
     stream: MaybeDone<BoxFuture<'static, Option<Stream>>>,
     state: Arc<ConnectionState>,
     displacement: MaybeDone<BoxFuture<'static, ()>>,
     deadline: Pin<Box<Sleep>>,
-    has_read: bool,
     _permit: ConnectionPermit,
 }
 
@@ -195,9 +194,9 @@ impl AsyncRead for TimeLimitedStream {
         ready!(ready!(this.poll_stream(cx))?.poll_read(cx, &mut part))?;
         let read = part.filled().len();
         buf.advance(read);
-        this.state.head_bytes.fetch_add(read, Ordering::Relaxed);
-        if !std::mem::replace(&mut this.has_read, true) {
-            this.deadline.set(tokio::time::sleep(CONNECTION_LIFETIME));
+        let is_first_read = this.state.head_bytes.fetch_add(read, Ordering::Relaxed) == 0;
+        if is_first_read && is_in_head && read > 0 {
+            this.deadline.set(tokio::time::sleep(REQUEST_TIME_MAX));
         }
         Poll::Ready(Ok(()))
     }

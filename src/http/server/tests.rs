@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftmq_raft::{DiskStatus, MemberStatus, Role};
 use serde_json::Value;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::http_client::request;
@@ -300,6 +300,21 @@ async fn only_probes_scrapes_and_the_cluster_state_pass_under_a_foreign_host_nam
     for path in listed.chain(open.clone()).chain(["/groups/health", "/brokers/broker-a/groups/health"]) {
         assert_eq!(is_refused("other.example:8081", path).await, !open.contains(&path), "{path}");
         assert!(!is_refused("mq.example.com:8081", path).await, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn connection_stays_open_while_it_is_used() {
+    let server = TestServer::start().await;
+    let mut stream = tokio::net::TcpStream::connect(&server.addr).await.unwrap();
+    for _ in 0..12 {
+        stream.write_all(b"HEAD /health HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        assert!(head.starts_with(b"HTTP/1.1 200"));
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
