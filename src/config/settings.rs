@@ -266,6 +266,10 @@ static START_SETTINGS: &[Setting] = &[
              waiting for confirmation. Normally, the leader of the first broker group must first confirm \
              that these users are up to date. With this setting, users whose access was revoked may be able \
              to log in"),
+    node!("distrust_restored_users", switch, security.distrust_restored_users)
+        .means("After a restore or a recovery of the first broker group, refuse all logins until every other \
+             broker group that it knows has reported its revocations. Without this setting, the restored users \
+             can log in while those groups are down"),
     Setting::new("audit_dir", "PATH", Scope::Node, Target::Path(|args, path| args.security.audit_dir = Some(path)))
         .means("The directory for the audit log. The default is the subdirectory `audit` of the data directory"),
     node!("max_connections", "NUMBER", security.max_connections, |text| number(text, 1..=10_000_000)? as usize).default("20000")

@@ -167,7 +167,8 @@ impl MemberLogins<'_> {
         let leaders = async { if needs_leaders { users_of_leaders(member).await } else { BTreeMap::new() } };
         let (hearing, leaders) =
             tokio::join!(biased; Box::pin(self.peer_records.hear(brokers, member.name())), leaders);
-        self.is_confirmed |= hearing.is_confirmed || !needs_confirmation(brokers);
+        let waits_for_others = hearing.is_restore_unconfirmed && member.distrusts_restored_users();
+        self.is_confirmed |= !waits_for_others && (hearing.is_confirmed || !needs_confirmation(brokers));
         let knowledge = Knowledge {
             broker: member.name(),
             standing: self.standing(has_applied),

@@ -57,9 +57,9 @@ const VOTERS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const STOPPING_REASON: &str = "it is stopping";
 
 /// The reason why a member accepts no login after its start.
-pub(super) const UNCONFIRMED_REASON: &str = "it refuses all logins, because only the first broker group's \
-    leader knows which users were revoked meanwhile. Start a majority of that group, or restart each \
-    affected node with trust_stored_users";
+pub(super) const UNCONFIRMED_REASON: &str = "it refuses all logins, because it does not know which users \
+    were revoked meanwhile. Start a majority of the first broker group, and after a restore also the other \
+    groups, or restart each affected node with trust_stored_users";
 
 /// Follows the error of a write for which the member has stopped.
 const WAITING_FOR_SPACE_ADVICE: &str =
@@ -223,6 +223,10 @@ impl Member {
     /// Returns `None` while the node starts or stops.
     pub(super) fn admin(&self) -> Option<Arc<Admin>> {
         self.resources.admin.get()?.upgrade()
+    }
+
+    pub(super) fn distrusts_restored_users(&self) -> bool {
+        self.resources.args.security.distrust_restored_users
     }
 
     pub(super) fn trusts_stored_users(&self) -> bool {

@@ -39,6 +39,8 @@ pub(crate) struct SecurityArgs {
     pub(crate) admin_trust_loopback: bool,
     #[arg(skip)]
     pub(crate) trust_stored_users: bool,
+    #[arg(skip)]
+    pub(crate) distrust_restored_users: bool,
     /// The directory for the audit log. Default: the subdirectory `audit` of the directory in --dir
     #[arg(long, value_name = "PATH")]
     pub(crate) audit_dir: Option<PathBuf>,
@@ -87,6 +89,7 @@ impl SecurityArgs {
             initial_acl_file: None,
             admin_trust_loopback: false,
             trust_stored_users: false,
+            distrust_restored_users: false,
             audit_dir: None,
             max_connections: 0,
             max_connections_per_address: 0,

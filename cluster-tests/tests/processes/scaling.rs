@@ -427,12 +427,12 @@ impl Cluster {
     }
 
     /// Kills the founders, restores broker-a on node 1, and returns its client address.
-    fn restore_first_group(&mut self) -> SocketAddr {
+    fn restore_first_group(&mut self, flags: &str) -> SocketAddr {
         FOUNDERS.into_iter().for_each(|node| self.kill(node));
         fs::remove_dir_all(self.folder.path("n1")).unwrap();
         self.folder.expect("restore backups --dir n1 --id 1 --broker broker-a", 0, "");
         let [raft, name_server] = [PortKind::Raft, PortKind::NameServer].map(|kind| self.address(1, kind));
-        self.spawn(1, &format!("--peers 1={raft} --namesrv {name_server} --segment-size 1MiB"));
+        self.spawn(1, &format!("--peers 1={raft} --namesrv {name_server} --segment-size 1MiB {flags}"));
         self.client_address(1, 10_911)
     }
 }
@@ -520,7 +520,7 @@ fn restored_first_broker_group_checks_its_users_against_one_that_registers_late(
     cluster.run(1, "user remove bob --yes");
     wait_until("the removal", || !cluster.succeed(4, "user list --broker broker-b").contains("bob"));
     cluster.kill(4);
-    let broker_a = cluster.restore_first_group();
+    let broker_a = cluster.restore_first_group("");
     wait_until("the logins", || broker_code(broker_a, &kept) == ACCEPTED);
     let warns = |cluster: &Cluster| {
         cluster.run(1, "status").1.contains("broker-b has not answered since the restore")
@@ -537,6 +537,27 @@ fn restored_first_broker_group_checks_its_users_against_one_that_registers_late(
 }
 
 #[test]
+fn restored_first_broker_group_that_distrusts_its_users_waits_for_the_other_one() {
+    let AbsentGroup { mut cluster, kept, revoked, .. } = AbsentGroup::add("");
+    cluster.start(&[4]);
+    cluster.succeed(1, "backup backups --broker broker-a");
+    cluster.run(1, "user remove bob --yes");
+    wait_until("the removal", || !cluster.succeed(4, "user list --broker broker-b").contains("bob"));
+    cluster.kill(4);
+    let broker_a = cluster.restore_first_group("--distrust-restored-users");
+    wait_until("the reason", || {
+        assert_ne!(broker_code(broker_a, &revoked), ACCEPTED);
+        fs::read_to_string(cluster.folder.path("n1.log")).unwrap().contains("after a restore")
+    });
+    assert_ne!(broker_code(broker_a, &kept), ACCEPTED);
+    cluster.start(&[4]);
+    wait_until("the logins", || {
+        assert_ne!(broker_code(broker_a, &revoked), ACCEPTED);
+        broker_code(broker_a, &kept) == ACCEPTED
+    });
+}
+
+#[test]
 fn first_broker_group_that_is_restored_from_before_its_scaling_never_accepts_a_revoked_login() {
     let mut cluster = Cluster::with_access_control();
     cluster.start(&FOUNDERS);
@@ -545,7 +566,7 @@ fn first_broker_group_that_is_restored_from_before_its_scaling_never_accepts_a_r
     cluster.start(&[4]);
     cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
     cluster.succeed(1, "user remove bob --yes");
-    let broker_a = cluster.restore_first_group();
+    let broker_a = cluster.restore_first_group("");
     wait_until("the logins", || {
         assert_ne!(broker_code(broker_a, &revoked), ACCEPTED);
         broker_code(broker_a, &kept) == ACCEPTED

@@ -29,6 +29,8 @@ pub struct Hearing {
     /// since it was last away, for its own broker group and, if it leads another one, for the first broker group.
     pub is_confirmed: bool,
     pub has_all_leaders: bool,
+    /// True if a broker group on which the member relies was restored, and a silent one may know of later revocations.
+    pub is_restore_unconfirmed: bool,
 }
 
 #[derive(Default)]
@@ -115,12 +117,26 @@ impl PeerUserRecords {
         let is_restored =
             peers.brokers.all_running().iter().any(|own| own.restored_ms().is_some() && !own.is_copy());
         let knows_all = !is_restored || leaders.values().any(|has_confirmed_users| *has_confirmed_users);
+        let is_unconfirmed = |name: &str| {
+            self.restored_ms(peers, name).is_some_and(|since| {
+                peers.unmerged(&self.set, name, since).iter().any(|peer| !leaders.contains_key(peer.as_str()))
+            })
+        };
         Hearing {
+            is_restore_unconfirmed: is_unconfirmed(first_group)
+                || is_unconfirmed(broker) && !leaders.contains_key(first_group)
+                || leaders.keys().any(|name| !peers.cluster_groups.contains(name) && is_unconfirmed(name)),
             is_confirmed: leaders.contains_key(first_group)
                 || broker == first_group && leaders.iter().any(confirms_first_group),
             has_all_leaders: knows_all
                 && peers.expected(&self.set).iter().all(|name| leaders.contains_key(name.as_str())),
         }
+    }
+
+    fn restored_ms(&self, peers: &Peers<'_>, broker: &str) -> Option<u64> {
+        let heard = self.cursors.get(broker).and_then(|cursor| cursor.group_id.parse().ok());
+        let group_id = heard.or_else(|| peers.brokers.running(broker)?.group_id())?;
+        group_id.forced_ms().map(i64::cast_unsigned)
     }
 
     fn copy(&mut self, table: &RecordSet) -> u64 {

@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 use raftmq_api::{
-    Finding, FindingName, LayoutPlan, Problem, ProblemKind, Request, RetireBroker, Severity, tr,
+    Finding, FindingName, LayoutPlan, Problem, ProblemKind, Request, RetireBroker, Severity, UserRole, tr,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -31,6 +31,7 @@ fn is_revocation(request: &Request) -> bool {
         Request::PutUser(put) if !put.create => {
             put.secret.is_some()
                 || put.enabled == Some(false)
+                || put.role.is_some_and(|role| role != UserRole::Own)
                 || !put.deny.is_empty()
                 || !put.revoke.is_empty()
         }

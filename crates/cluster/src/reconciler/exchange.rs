@@ -134,6 +134,13 @@ impl<'a> Peers<'a> {
             .collect()
     }
 
+    /// Returns the expected broker groups whose records `broker` has not merged since the time of its restore.
+    pub(crate) fn unmerged(&self, set: &RecordSet, broker: &str, restored_ms: u64) -> BTreeSet<String> {
+        let mut names = self.expected(set);
+        names.retain(|name| name != broker && !roster::has_merged_since(set, broker, name, restored_ms));
+        names
+    }
+
     /// Returns the page of a broker group's leader, or else those of all its members that answer.
     pub(crate) async fn fetch(&self, broker: &str, query: RecordQuery) -> Vec<Page> {
         let call = Call::Records(RecordQuery { needs_leader: true, ..query.clone() });

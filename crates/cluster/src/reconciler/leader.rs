@@ -222,20 +222,15 @@ impl Reconciler<'_> {
 
     fn without_noted_merge(&self, peers: &Peers<'_>) -> BTreeSet<String> {
         let Some(since) = self.member.restored_ms().map(i64::cast_unsigned) else { return BTreeSet::new() };
-        let own = self.member.name();
-        self.member.records(|set| {
-            let mut names = peers.expected(set);
-            names.retain(|name| name != own && !roster::has_merged_since(set, own, name, since));
-            names
-        })
+        self.member.records(|set| peers.unmerged(set, self.member.name(), since))
     }
 
     /// Notes in the log whose records a restored broker group has got, so that its later leaders do not wait for them again.
     async fn note_merges(&self, peers: &Peers<'_>) -> Result<(), Problem> {
         let Some(since) = self.member.restored_ms().map(i64::cast_unsigned) else { return Ok(()) };
-        let (merged, unmerged): (Vec<_>, Vec<_>) =
-            self.without_noted_merge(peers).into_iter().partition(|name| self.has_merged(name));
-        self.member.set_unmerged(unmerged);
+        self.member.set_unmerged(self.unmerged_since_restore(peers));
+        let mut merged = self.without_noted_merge(peers);
+        merged.retain(|name| self.has_merged(name));
         let recorder = self.member.recorder();
         let note = |peer: &String| roster::merged(recorder.broker, recorder.next_version().max(since), peer);
         recorder.note(merged.iter().map(note).collect()).await.map_err(unavailable)
@@ -296,7 +291,10 @@ impl Reconciler<'_> {
             return Ok(None);
         }
         let peers = Peers::find(brokers).await;
-        if !self.unmerged_since_restore(&peers).is_empty() {
+        // A broker group that gets this change has to be remembered, or it could miss a later one while it is down.
+        let known = member.records(roster::names);
+        let has_stranger = peers.listed().any(|name| name != member.name() && !known.contains(name));
+        if has_stranger || !self.unmerged_since_restore(&peers).is_empty() {
             let _ = timeout(MERGE_PATIENCE, self.merge_all(&peers, false)).await;
         }
         self.report_service(&peers).await.map_err(|problem| ProblemKind::Unavailable.with(problem))?;
