@@ -154,15 +154,18 @@ fn message_properties<'a>(record: &RecordView<'a>) -> Vec<(&'a str, &'a str)> {
 
 /// Returns true if a property is a tracing agent's header: agents set new values for each attempt.
 fn is_tracing_header(name: &str) -> bool {
-    const HEADER_NAMES: [&str; 6] = ["b3", "baggage", "newrelic", "sw3", "sw6", "sw8"];
-    const HEADER_PREFIXES: [&str; 7] =
-        ["eagleeye-", "pinpoint-", "sw8-", "uberctx-", "x-b3-", "x-datadog-", "x-instana-"];
-    /// Substrings that occur in most tracing headers, such as `traceparent`, `uber-trace-id` and `X-Amzn-Trace-Id`.
-    const HEADER_NAME_PARTS: [&str; 3] = ["trace", "spanid", "span-"];
+    const HEADER_NAMES: [&str; 8] =
+        ["b3", "baggage", "grpc-trace-bin", "newrelic", "sentry-trace", "sw3", "sw6", "sw8"];
+    const HEADER_PREFIXES: [&str; 8] =
+        ["eagleeye-", "ot-tracer-", "pinpoint-", "sw8-", "uberctx-", "x-b3-", "x-datadog-", "x-instana-"];
+    /// Most other headers end like this if their punctuation is removed, such as `uber-trace-id` and `X-Amzn-Trace-Id`.
+    const HEADER_ENDINGS: [&str; 6] =
+        ["dynatrace", "spanid", "tracecontext", "traceid", "traceparent", "tracestate"];
     let name = name.to_ascii_lowercase();
+    let letters = name.replace(['-', '_', '.'], "");
     HEADER_NAMES.contains(&name.as_str())
         || HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        || HEADER_NAME_PARTS.iter().any(|part| name.contains(part))
+        || HEADER_ENDINGS.iter().any(|ending| letters.ends_with(ending))
 }
 
 /// Returns the topic to which the producer sent these records.
@@ -263,6 +266,16 @@ mod tests {
                 check(at, &store, &views.index);
                 store.close().unwrap();
             });
+        }
+    }
+
+    #[test]
+    fn property_of_an_application_counts_although_its_name_mentions_tracing() {
+        for name in ["traceparent", "X-Amzn-Trace-Id", "trace_id", "parentSpanId", "sw8-x"] {
+            assert!(is_tracing_header(name), "{name}");
+        }
+        for name in ["traceability_code", "stackTrace", "lifespan-days"] {
+            assert!(!is_tracing_header(name), "{name}");
         }
     }
 }
