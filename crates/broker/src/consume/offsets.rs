@@ -480,14 +480,21 @@ impl PendingOffsets {
         for batch in commits {
             // A round of pops relies on the leases with which it was planned.
             let lease_lock;
-            let lock: &Leadership = if ends_leases(replica, &batch) {
+            let ends_leases = ends_leases(replica, &batch);
+            let lock: &Leadership = if ends_leases {
                 lease_lock = in_time(lock.lock_leases()).await?;
                 &lease_lock
             } else {
                 lock
             };
-            let change = commit_change(replica, batch.clone()).map_err(Error::from);
-            match change.and_then(|change| self.with_late_starts(change, replica, &batch)) {
+            let change = match ends_leases {
+                true => Change::new::<Pops>(&PopCommand::Commit(batch.clone())),
+                false => Change::new::<Offsets>(&OffsetCommand::Commit(batch.clone())),
+            };
+            match change
+                .map_err(Error::from)
+                .and_then(|change| self.with_late_starts(change, replica, &batch))
+            {
                 Err(error) => {
                     tracing::warn!(%error, offsets = batch.len(), "consumer offsets are dropped, because they are too large for one log entry");
                     self.remove_pending(&batch);
@@ -514,19 +521,11 @@ impl PendingOffsets {
     }
 }
 
+/// A commit has to end the leases below it, which would set the offset back later.
 fn ends_leases(replica: &Replica, commits: &[OffsetCommit]) -> bool {
     let pops = &replica.state().pops;
     commits.iter().any(|commit| pops.get(&commit.group, &commit.topic, commit.queue_id).is_some())
         && replica.group().feature_level() >= RETRIES_FEATURE_LEVEL
-}
-
-/// Returns the change that stores offsets. It ends the leases below them, which would set them back later.
-fn commit_change(replica: &Replica, commits: Vec<OffsetCommit>) -> Result<Change, raftmq_raft::ChangeError> {
-    if ends_leases(replica, &commits) {
-        Change::new::<Pops>(&PopCommand::Commit(commits))
-    } else {
-        Change::new::<Offsets>(&OffsetCommand::Commit(commits))
-    }
 }
 
 /// Splits consumer offsets into batches, each of which fits a command.

@@ -268,10 +268,8 @@ impl OffsetResetter {
         let mut earlier =
             leases.messages_from(0).map(|(leased, _)| leased).take_while(|leased| *leased < offset);
         if !leases.is_orderly && !self.replica.is_light_queue(topic) {
-            let parcels = self.replica.state().carried.of_queue(topic, *queue_id);
-            let is_stored = |leased: &u64| {
-                *leased >= first || parcels.iter().any(|parcel| parcel.offsets.contains(leased))
-            };
+            let is_carried = self.replica.state().carried.test_for(topic, *queue_id);
+            let is_stored = |leased: &u64| *leased >= first || is_carried(*leased);
             return Ok(QueueMove { offset, retried: earlier.filter(is_stored).collect() });
         }
         // These messages have to stay in their queue. That is possible unless the reset passes later ones.

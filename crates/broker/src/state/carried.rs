@@ -63,6 +63,12 @@ impl Carried {
         self.queues.read().get(&(topic.to_owned(), queue_id)).cloned().unwrap_or_default()
     }
 
+    /// Returns a function that tells whether the message at an offset of this queue is in a parcel.
+    pub(crate) fn test_for(&self, topic: &str, queue_id: u32) -> impl Fn(u64) -> bool + use<> {
+        let parcels = self.of_queue(topic, queue_id);
+        move |offset| parcels.iter().any(|parcel| parcel.offsets.contains(&offset))
+    }
+
     pub(crate) fn parcel_count(&self) -> usize {
         self.queues.read().values().map(|parcels| parcels.len()).sum()
     }

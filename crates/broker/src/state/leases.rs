@@ -10,6 +10,8 @@ use std::time::Duration;
 use raftmq_raft::{FeatureLevel, GroupTime};
 use serde::{Deserialize, Serialize};
 
+use super::Receipt;
+
 /// The feature level of pop consumption, request modes and recalls.
 pub(crate) const POP_FEATURE_LEVEL: FeatureLevel = 6;
 const BLOCK_OFFSETS: u64 = u64::BITS as u64;
@@ -148,6 +150,11 @@ impl QueueLeases {
     pub fn get(&self, offset: u64) -> Option<LeaseTerms> {
         let (first, bit) = block_and_bit(offset);
         self.blocks.get(&first)?.iter().find(|lease| lease.bits & bit != 0).map(|lease| lease.terms)
+    }
+
+    /// Returns the terms of a message if it is in flight from the delivery that `receipt` names.
+    pub(crate) fn terms_of(&self, receipt: Receipt) -> Option<LeaseTerms> {
+        self.get(receipt.offset).filter(|terms| terms.popped_ms == receipt.popped_ms)
     }
 
     /// Returns the offset of the first message in flight.

@@ -161,7 +161,7 @@ impl Pops {
     /// Returns the terms of a message if it is in flight from the delivery that `receipt` names.
     pub(crate) fn terms_of(&self, queue: &PopQueue, receipt: Receipt) -> Option<LeaseTerms> {
         let leases = self.get(&queue.group, &queue.topic, queue.queue_id)?;
-        leases.get(receipt.offset).filter(|terms| terms.popped_ms == receipt.popped_ms)
+        leases.terms_of(receipt)
     }
 
     /// Returns the topics and queues in which a group has leases, sorted by both.
@@ -265,14 +265,14 @@ impl Pops {
             .partition(|commit| self.get(&commit.group, &commit.topic, commit.queue_id).is_some());
         self.offsets.commit(&others);
         for OffsetCommit { group, topic, queue_id, offset } in leased {
-            let parcels = self.carried.of_queue(&topic, queue_id);
+            let is_carried = self.carried.test_for(&topic, queue_id);
             self.change_queue(&PopQueue { group, topic, queue_id }, |leases| {
                 let passed: Vec<_> =
                     leases.messages_from(0).take_while(|(leased, _)| *leased < offset).collect();
                 for (passed, terms) in passed {
                     leases.remove(passed);
                     // No pull gets a carried message, so it has to become a retry now.
-                    if !leases.is_orderly && parcels.iter().any(|parcel| parcel.offsets.contains(&passed)) {
+                    if !leases.is_orderly && is_carried(passed) {
                         leases.insert(passed, LeaseTerms { invisible_ms: 0, ..terms });
                     }
                 }
@@ -297,7 +297,7 @@ impl Pops {
 
 /// Removes a message if it is in flight from the delivery that `receipt` names.
 fn take(leases: &mut QueueLeases, receipt: Receipt) -> Option<LeaseTerms> {
-    leases.get(receipt.offset).filter(|terms| terms.popped_ms == receipt.popped_ms)?;
+    leases.terms_of(receipt)?;
     leases.remove(receipt.offset)
 }
 

@@ -20,9 +20,6 @@ use super::queue_choice::{Place, QueueChoice};
 use crate::group::group_context::GroupContext;
 use crate::group::recalls::recall_message;
 
-/// The fixed fields of a record and the properties that the broker adds usually fit into this many bytes.
-const RECORD_EXTRA_BYTES: usize = 192;
-
 /// Stores no message unless all are valid. Those of one request go into one queue, in their order,
 /// unless a message group, a priority or a lite topic chooses another.
 pub(super) async fn send(call: &Call, request: &pb::SendMessageRequest) -> CallResult {
@@ -188,7 +185,6 @@ async fn submit(
     // The send is in flight before its key is recorded, so that another attempt that finds the key waits for it.
     let mut in_flight = context.open_sends.begin();
     let mut records = RecordBuffer::default();
-    records.bytes.reserve(RECORD_EXTRA_BYTES + topic.len() + send.properties.len() + send.body.len());
     let encoder = context.broker.send_encoder();
     let encoded = match place {
         Place::Here(_) => encoder.encode_send(&mut TopicCache::default(), &send, &mut records),

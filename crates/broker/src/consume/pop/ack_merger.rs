@@ -39,8 +39,8 @@ impl AckMerger {
         let Some(leases) = leases.filter(|_| self.knows_leases) else { return round.push(command) };
         let mut is_valid = true;
         for receipt in receipts {
-            is_valid &= self.acknowledged.insert((queue.queue_id, *receipt))
-                && leases.get(receipt.offset).is_some_and(|terms| terms.popped_ms == receipt.popped_ms);
+            is_valid &=
+                self.acknowledged.insert((queue.queue_id, *receipt)) && leases.terms_of(*receipt).is_some();
         }
         if !is_valid {
             return round.push(command);

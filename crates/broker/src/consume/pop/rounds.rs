@@ -451,7 +451,7 @@ fn ends_all_leases(command: &PopCommand, leases: &QueueLeases) -> bool {
 fn plan_suspension(round: &mut RoundPlan, command: &PopCommand, leases: &QueueLeases) {
     if let &PopCommand::Postpone { ref queue, receipt, since_ms, invisible_ms, is_attempt: false } = command
         && is_child(queue.queue_id)
-        && leases.get(receipt.offset).is_some_and(|terms| terms.popped_ms == receipt.popped_ms)
+        && leases.terms_of(receipt).is_some()
     {
         for (offset, _) in leases.messages_from(receipt.offset + 1) {
             let receipt = Receipt { offset, ..receipt };

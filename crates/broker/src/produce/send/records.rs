@@ -198,6 +198,7 @@ pub(super) fn append_record(
     parts: &RecordParts<'_>,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
+    out.reserve(parts.encoded_len());
     match parts.encode_into(out) {
         Ok(_) => Ok(()),
         Err(error @ (BuildError::PropertiesTooLong { .. } | BuildError::RecordTooLong { .. })) => {
