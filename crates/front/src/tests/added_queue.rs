@@ -87,6 +87,11 @@ async fn group_gets_all_messages_of_queue_that_was_added_while_it_was_away() {
         response::QUERY_NOT_FOUND,
         "its consumers start at the beginning"
     );
+    assert_eq!(first_offset(&mut other, "G").await, None);
+    let ext = [("consumerGroup", "G"), ("topic", "T"), ("queueId", "1"), ("commitOffset", "1")];
+    client.call_ok(Command::request(request::UPDATE_CONSUMER_OFFSET, ext.into_iter().collect())).await;
+    assert_eq!(end_offset(&mut client).await, 3, "a consumer that has begun is told the real end");
+    assert_eq!(end_offset(&mut other).await, 1, "one that is still starting follows the commit");
     f.stop().await;
 }
 

@@ -13,7 +13,7 @@ use raftmq_remoting::header::{
 use raftmq_store::Boundary;
 
 use crate::group::group_context::GroupContext;
-use crate::group::late_starts::Starter;
+use crate::group::late_starts::{LateStart, Starter};
 use crate::network::channel::Channel;
 use crate::network::resumed_queues::QueueKey;
 use crate::remoting::handlers::rewinds::{DoubtedPosition, is_of_first_deliveries};
@@ -90,7 +90,8 @@ fn start_offset(context: &GroupContext, connection: u64, header: &QueryConsumerO
     if owed <= queues.offset_bounds(topic, id).0 || clients.starts_at_queue_end(group, topic) {
         return Some(owed);
     }
-    context.late_starts.offer(Starter { connection, topic, queue_id: *queue_id }, owed);
+    let start = LateStart { group: group.to_string(), offset: owed };
+    context.late_starts.offer(Starter { connection, topic, queue_id: *queue_id }, start);
     None
 }
 
@@ -131,6 +132,7 @@ pub(crate) fn update_consumer_offset(
     let committed = u64::try_from(header.commit_offset).map_err(|_| {
         Refusal::error(format!("commitOffset[{}] must not be negative", header.commit_offset))
     })?;
+    context.late_starts.take(Starter { connection: channel.id, topic, queue_id: header.queue_id });
     if DoubtedPosition::of(context, channel, command, group, topic, header.queue_id)
         .is_some_and(|position| position.rejects(committed))
         || is_of_first_deliveries(channel, QueueKey::new(group, topic, header.queue_id), || {
@@ -181,7 +183,17 @@ pub(crate) async fn max_offset(
     context.leader_term()?;
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
     let late_start = context.late_starts.take(Starter { connection: channel.id, topic: &topic, queue_id });
-    let end = late_start.unwrap_or_else(|| queue_bounds(context, &topic, queue_id).1);
+    let start = late_start.and_then(|LateStart { group, offset }| {
+        let id = queue_id.cast_unsigned();
+        // Once the consumer reads the queue, its query for the end has another purpose.
+        let is_starting = context
+            .broker
+            .traffic()
+            .last_pull(&group, &topic, id)
+            .is_none_or(|pull| pull.connection != channel.id);
+        is_starting.then(|| context.broker.offsets().get(&group, &topic, id).unwrap_or(offset))
+    });
+    let end = start.unwrap_or_else(|| queue_bounds(context, &topic, queue_id).1);
     if let Ok(queue_id) = u32::try_from(queue_id) {
         context.broker.note_offset_query(channel.id, &topic, queue_id, end);
     }
