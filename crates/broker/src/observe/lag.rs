@@ -71,7 +71,7 @@ fn lags_in_children(replica: &Replica) -> Vec<TopicLag> {
     let named = |group: &str, topic: &str, lag: LiteLag| TopicLag {
         group: group.to_owned(),
         topic: topic.to_owned(),
-        deferred: 0,
+        deferred: lag.deferred,
         messages: lag.messages,
         in_flight: lag.in_flight,
         by_priority: Vec::new(),

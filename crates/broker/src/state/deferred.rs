@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
+use raftmq_message::child::is_light_queue;
 use raftmq_raft::{FeatureLevel, Table};
 use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ use super::topics::Topics;
 
 /// The feature level of deferred messages, lanes, rate limits and the floors of resets.
 pub(crate) const DEPLOYMENT_FEATURE_LEVEL: FeatureLevel = 9;
+/// From this level on, the messages of light queues can be deferred too.
+pub(crate) const LIGHT_DEFERRAL_FEATURE_LEVEL: FeatureLevel = 10;
 
 /// One command has at most this many offsets.
 pub(crate) const DEFERRED_PER_COMMAND_MAX: usize = 1024;
@@ -138,7 +141,8 @@ impl Table for Deferred {
     fn apply(&self, command: DeferredCommand) -> Result<(), StoreError> {
         match command {
             // The topic was deleted while the command was in flight.
-            DeferredCommand::Add { queue, .. } if !self.topics.has(&queue.topic) => {}
+            DeferredCommand::Add { queue, .. }
+                if !self.topics.has(&queue.topic) && !is_light_queue(&queue.topic) => {}
             DeferredCommand::Add { queue, offsets } => {
                 self.change_queue(&queue, |set| offsets.into_iter().for_each(|offset| set.insert(offset)));
             }

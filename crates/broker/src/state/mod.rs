@@ -126,7 +126,7 @@ pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
 pub use child_offsets::{ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
-pub(crate) use deferred::{DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL};
+pub(crate) use deferred::{DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, LIGHT_DEFERRAL_FEATURE_LEVEL};
 pub use deferred::{Deferred, DeferredCommand};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use deployments::{ContestedFilter, Departure, Deployment, Deployments};

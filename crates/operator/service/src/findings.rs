@@ -475,7 +475,12 @@ fn of_subscriptions(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
 /// Returns the findings about single queues and topics that a deployment has left behind.
 fn of_leftovers(group: &Group) -> Vec<Finding> {
     let mut found = Vec::new();
-    let deferred = group.queues.iter().filter_map(|queue| Some((queue, queue.first_deferred?)));
+    // `message show` takes no position in a light queue.
+    let deferred = group
+        .queues
+        .iter()
+        .filter(|queue| queue.lite_topic.is_none())
+        .filter_map(|queue| Some((queue, queue.first_deferred?)));
     if let Some((queue, offset)) = deferred.max_by_key(|(queue, _)| queue.lag_ms) {
         let text = tr!(
             "finding-deferred-messages-oldest",

@@ -14,7 +14,7 @@ use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::popped_topic;
 use crate::replica::Replica;
-use crate::state::{DEPLOYMENT_FEATURE_LEVEL, LaneSet, SubscriptionGroup};
+use crate::state::{DEPLOYMENT_FEATURE_LEVEL, LIGHT_DEFERRAL_FEATURE_LEVEL, LaneSet, SubscriptionGroup};
 
 /// One reader in one queue.
 #[derive(Clone, Copy)]
@@ -211,14 +211,22 @@ impl DeliveryControl {
         if list.iter().all(|other_filter| other_filter.filter == *own) {
             return ReadPolicy::default();
         }
-        // The messages of children have no retries.
+        // The readers of children keep the order, so they wait wherever there is a consumer to wait for.
         let is_child = kind.is_lite_or_light();
         let deferral = self.deferral(&group.name);
         let other_filters = OtherFilters {
             list,
             registered: registered.cloned(),
             of_running: if is_child || !may_retry { Verdict::Wait } else { deferral },
-            of_absent: if is_child { Verdict::Pass } else { deferral },
+            of_absent: match kind {
+                QueueKind::LiteTopic => Verdict::Wait,
+                QueueKind::LightQueue
+                    if self.replica.group().feature_level() < LIGHT_DEFERRAL_FEATURE_LEVEL =>
+                {
+                    Verdict::Wait
+                }
+                _ => deferral,
+            },
             // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.
             of_stand_in: if is_child { Verdict::Wait } else { deferral },
         };

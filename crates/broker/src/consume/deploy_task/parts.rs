@@ -62,7 +62,8 @@ impl<C: Connection> DeployTaskParts<'_, C> {
         let group = group.to_owned();
         let topic = topic.to_owned();
         let read = move |replica: &Replica| {
-            for queue_id in 0..replica.state().topics.get(&topic).map_or(0, |topic| topic.read_queues) {
+            let queues = replica.state().topics.get(&topic).map(|topic| topic.read_queues);
+            for queue_id in 0..queues.unwrap_or_else(|| replica.is_light_queue(&topic).into()) {
                 let queue = QueueReader::new(replica, &topic, queue_id);
                 let committed = replica.state().offsets.get(&group, &topic, queue_id);
                 if committed.unwrap_or(0).max(queue.unexpired().start) < queue.offset_from(physical_offset)? {

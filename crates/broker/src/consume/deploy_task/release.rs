@@ -41,7 +41,9 @@ impl Takers {
             let is_registered = variants.iter().any(|variant| variant.filter(&topic) == Some(&filter));
             (topic, (!is_registered).then_some(filter))
         };
-        let pops = parts.offsets.readers.pop_filters(group).into_iter().map(unregistered).collect();
+        // A pop of a light queue reads no retries.
+        let pops = parts.offsets.readers.pop_filters(group).into_iter();
+        let pops = pops.filter(|(topic, _)| !parts.replica.is_light_queue(topic)).map(unregistered).collect();
         Self { group: group.to_owned(), variants, pops }
     }
 

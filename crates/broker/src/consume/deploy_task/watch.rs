@@ -98,6 +98,16 @@ impl Watch {
         let mut after = Deployment { group: name.to_owned(), ..Deployment::default() };
         let audience = parts.clients.audience(name, None);
         let is_broadcasting = audience.as_ref().is_some_and(Audience::is_broadcasting);
+        let is_contested =
+            |audience: &Audience| !contested_filters(&[], &audience.variants, false).is_empty();
+        // Only a stored consumer group can have recorded filters and deferred messages.
+        if parts.replica.is_device_group(name)
+            && !is_broadcasting
+            && audience.as_ref().is_some_and(is_contested)
+            && let Err(error) = parts.groups.create_group(name).await
+        {
+            tracing::debug!(group = name, %error, "the filters of a device's consumer group cannot be recorded");
+        }
         if let Some(group) = state.groups.get(name) {
             let mut clocks =
                 Clocks { earlier: self.since.remove(name).unwrap_or_default(), present: BTreeMap::new() };

@@ -1,12 +1,14 @@
 //! The messages that a group is owed in lite topics: in those that it has begun or subscribes to, or in all
 //! if it has a wildcard. Every function may block on the disk.
 
+use std::sync::Arc;
+
 use raftmq_archive::optional;
 use raftmq_store::{ChildQueue, ChildUnit, StoreError};
 
 use crate::queue::child_reader::ChildReader;
 use crate::replica::Replica;
-use crate::state::LiteGroup;
+use crate::state::{LiteGroup, OffsetSet};
 
 /// A group's unconsumed messages in one lite topic.
 pub struct ChildBacklog<'a> {
@@ -16,6 +18,9 @@ pub struct ChildBacklog<'a> {
     pub next: u64,
     /// The offsets of the messages in flight, in order.
     pub in_flight: Vec<u64>,
+    /// Only a light queue has deferred messages. Those from `deferred_from` up to `next` count.
+    deferred: Option<Arc<OffsetSet>>,
+    deferred_from: u64,
 }
 
 impl<'a> ChildBacklog<'a> {
@@ -47,11 +52,46 @@ impl<'a> ChildBacklog<'a> {
         let next = leases.as_ref().map_or(first, |leases| leases.next.max(first));
         let in_flight =
             leases.iter().flat_map(|leases| leases.messages_from(first)).map(|(offset, _)| offset).collect();
-        Ok(Self { child, committed, next, in_flight })
+        let deferred = state.deferred.get(group, topic, queue_id);
+        let deferred_from = if deferred.is_some() { child.unexpired_from(0, true)? } else { first };
+        Ok(Self { child, committed, next, in_flight, deferred, deferred_from })
+    }
+
+    /// Returns the part from an offset on.
+    pub(crate) fn part_from(&self, first: u64) -> Self {
+        Self {
+            child: self.child.clone(),
+            committed: self.committed,
+            next: self.next.max(first),
+            in_flight: self.in_flight.iter().copied().filter(|offset| *offset >= first).collect(),
+            deferred: self.deferred.clone(),
+            deferred_from: self.deferred_from.max(first),
+        }
+    }
+
+    pub fn deferred(&self) -> u64 {
+        self.deferred_below(self.next)
+    }
+
+    pub(crate) fn deferred_below(&self, end: u64) -> u64 {
+        self.deferred.as_ref().map_or(0, |offsets| offsets.count_in(self.deferred_from..end.min(self.next)))
+    }
+
+    pub(super) fn is_deferred(&self, offset: u64) -> bool {
+        self.deferred.as_ref().is_some_and(|offsets| offsets.contains(offset))
+    }
+
+    pub fn first_deferred(&self) -> Option<u64> {
+        self.deferred.as_ref()?.within(self.deferred_from..self.next).next()
+    }
+
+    /// Like [`Self::oldest_offset`], but deferred messages count too.
+    pub(crate) fn oldest_owed_offset(&self) -> u64 {
+        self.oldest_offset().min(self.first_deferred().unwrap_or(u64::MAX))
     }
 
     pub fn lag(&self) -> u64 {
-        self.lag_below(self.child.offsets().end)
+        self.lag_below(self.child.offsets().end) + self.deferred()
     }
 
     pub fn lag_below(&self, offset: u64) -> u64 {
@@ -59,7 +99,7 @@ impl<'a> ChildBacklog<'a> {
             + offset.saturating_sub(self.next)
     }
 
-    /// Returns the offset of the oldest unconsumed message, or the end.
+    /// Returns the offset of the oldest message that is ready or in flight, or the end.
     pub fn oldest_offset(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.next)
     }
@@ -68,9 +108,10 @@ impl<'a> ChildBacklog<'a> {
 /// A group's unconsumed messages in all its lite topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LiteLag {
-    /// The number of messages that are ready or in flight.
+    /// The number of messages that are ready, in flight or deferred.
     pub messages: u64,
     pub in_flight: u64,
+    pub deferred: u64,
     /// The sum of the ends of these children.
     pub stored: u64,
     /// While the archive cannot tell the oldest message, this has the physical offset 0 and the latest time that
@@ -92,7 +133,8 @@ impl LiteLag {
         self.messages += backlog.lag();
         self.in_flight += backlog.in_flight.len() as u64;
         self.stored += backlog.child.offsets().end;
-        let offset = backlog.oldest_offset();
+        self.deferred += backlog.deferred();
+        let offset = backlog.oldest_owed_offset();
         let known = self.oldest.map_or(u64::MAX, |unit| unit.physical_offset);
         let child = &backlog.child;
         let find_older =

@@ -134,6 +134,7 @@ fn consume_state_in_light_queues(
         match backlog.child.offset_of(message)? {
             Some(offset) if offset >= backlog.next => return Ok(Some(ConsumeState::Ready)),
             Some(offset) if backlog.in_flight.contains(&offset) => return Ok(Some(ConsumeState::InFlight)),
+            Some(offset) if backlog.is_deferred(offset) => return Ok(Some(ConsumeState::Deferred)),
             Some(_) => consume_state = Some(ConsumeState::Passed),
             None => {}
         }

@@ -64,13 +64,7 @@ impl AssumedExpiry {
 /// Adds the part of a child's backlog that is in the log from the physical offset `from` on to a lag.
 fn add_from(lag: &mut LiteLag, backlog: &ChildBacklog<'_>, from: u64) -> Result<(), StoreError> {
     let first = backlog.child.local().offset_from(0, from, true)?;
-    let in_flight = backlog.in_flight.iter().copied().filter(|offset| *offset >= first).collect();
-    lag.add(&ChildBacklog {
-        child: backlog.child.clone(),
-        next: backlog.next.max(first),
-        in_flight,
-        ..*backlog
-    })
+    lag.add(&backlog.part_from(first))
 }
 
 /// Returns the backlog that begins first in the log. It keeps everything there that the other backlogs would keep.
@@ -131,8 +125,8 @@ fn lag_in(backlog: &ChildBacklog<'_>, parts: &[Range<u64>]) -> Result<u64, Store
         0 => Ok(0),
         _ => backlog
             .child
-            .offset_from(backlog.oldest_offset(), physical_offset)
-            .map(|end| backlog.lag_below(end)),
+            .offset_from(backlog.oldest_owed_offset(), physical_offset)
+            .map(|end| backlog.lag_below(end) + backlog.deferred_below(end)),
     };
     parts.iter().map(|part| Ok(lag_before(part.end)?.saturating_sub(lag_before(part.start)?))).sum()
 }

@@ -93,8 +93,9 @@ fn pop_with(expression: &str, poll_time: i64) -> PopHeader {
 fn has_departed(f: &Fixture) -> bool {
     f.state
         .deployments
-        .get("G")
-        .is_some_and(|known| known.filters.iter().any(|filter| filter.departure.is_some()))
+        .all()
+        .iter()
+        .any(|known| known.filters.iter().any(|filter| filter.departure.is_some()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,6 +143,30 @@ async fn consumer_without_retries_waits_and_a_rollback_leaves_its_messages_owed_
     assert_eq!(lag(&f, "copy"), 1);
     broker.resets().discard_deferred("G", Some("T")).await.unwrap();
     assert_eq!(lag(&f, "G"), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollback_defers_the_messages_of_a_light_queue_until_their_filter_returns() {
+    const GROUP: &str = "%LMQ%shop";
+    const QUEUE: &str = "%LMQ%till";
+    let (f, mut producer) = start_with(&["plain"]).await;
+    for tag in ["refund", "paid"] {
+        producer.call_ok(send_with(&format!("TAGS={tag};INNER_MULTI_DISPATCH={QUEUE};"), tag)).await;
+    }
+    let mut old = Puller::push(&f, GROUP, "old", &[(QUEUE, "paid")]).await;
+    let new = Puller::push(&f, GROUP, "new", &[(QUEUE, "paid || refund")]).await;
+    f.wait_until(|f| f.state.deployments.has(GROUP)).await;
+    drop(new);
+    f.wait_until(has_departed).await;
+    assert_eq!(old.pull(QUEUE, 0, 0).await, (vec!["paid".into()], 2));
+    old.commit(QUEUE, 2).await;
+    assert_eq!(lag(&f, "%LMQ%"), 1);
+    let mut new = Puller::push(&f, GROUP, "new", &[(QUEUE, "paid || refund")]).await;
+    drop(old);
+    assert_eq!(new.collect("%RETRY%%LMQ%shop", 0, 1).await, ["refund"]);
+    new.commit("%RETRY%%LMQ%shop", 1).await;
+    assert_eq!(lag(&f, "%LMQ%"), 0);
     f.stop().await;
 }
 

@@ -123,7 +123,7 @@ impl LocalMember {
                 .deployments
                 .get(name)
                 .and_then(|known| known.disagreeing_since_ms),
-            deferred: backlogs.iter().map(Backlog::deferred).sum(),
+            deferred: backlogs.iter().map(Backlog::deferred).sum::<u64>() + children.deferred,
             is_deferred_matched: !self.server.knows_all_clients()
                 || !broker.has_only_unmatched_deferred(name),
             is_paused: group.is_paused(),

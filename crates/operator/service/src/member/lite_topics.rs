@@ -122,6 +122,8 @@ impl LocalMember {
             committed: backlog.committed,
             lag: lag.messages,
             lag_ms: lag.age_ms(self.now_ms()),
+            deferred: backlog.deferred(),
+            first_deferred: backlog.first_deferred(),
             consumer: owner.and_then(|owner| consumers().find(|id| short_id(id) == owner)),
             ..QueueProgress::default()
         })

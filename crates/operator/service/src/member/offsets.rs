@@ -76,8 +76,9 @@ impl LocalMember {
             let after = position.offset_in(&backlog).map_err(unreadable)?.min(limit);
             let lag_after = backlog.child.offsets().end.saturating_sub(after);
             let skipped = backlog.lag_below(after);
-            effect.repeated += lag_after.saturating_sub(backlog.lag() - skipped);
-            effect.skipped += skipped;
+            effect.repeated += lag_after.saturating_sub(backlog.lag() - backlog.deferred() - skipped);
+            let drops_deferred = position == ChildPosition::END && !is_rewind;
+            effect.skipped += skipped + if drops_deferred { backlog.deferred() } else { 0 };
             retries += backlog.lag_below(after.min(backlog.next));
             if effect.queues.len() < LISTED_CHILDREN_MAX {
                 effect.queues.push(QueueReset {
