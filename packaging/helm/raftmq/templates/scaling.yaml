@@ -29,7 +29,7 @@ data:
     peers = {{ join "," $peers | quote }}
     found = true
     {{- else }}
-    join_cluster = "{{ first $hosts }}:8081"
+    join_cluster = "{{ slice $hosts 0 (min $index 3 | int) | join ":8081," }}:8081"
     raft_advertise = "{{ $host }}:10912"
     {{- end }}
   {{- end }}
