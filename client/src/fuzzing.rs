@@ -4,8 +4,8 @@ use raftmq_remoting::body::TopicRouteData;
 use raftmq_remoting::{Command, fastjson};
 
 use crate::TopicRoute;
-use crate::compression::decompress;
 use crate::pull_request::decode_pull_response;
+use raftmq_message::compression::decompress;
 
 /// Decodes a command as the response to a pull.
 pub fn pull_answer(answer: Command) {

@@ -80,7 +80,7 @@
 //! | `offset_store` | storage of a group's offsets |
 //! | `hooks`, `trace` | hooks around sends and listener calls; message trace |
 //! | `admin` | administration of topics, groups and brokers |
-//! | `message`, `compression` | sent and received messages, and compression of their bodies |
+//! | `message` | sent and received messages |
 //! | `error` | errors |
 
 #![cfg_attr(
@@ -91,7 +91,6 @@
 mod admin;
 mod allocate;
 mod client;
-mod compression;
 mod config;
 mod consumer;
 mod error;

@@ -9,7 +9,7 @@ use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
 use raftmq_message::{RecordError, RecordIter, RecordView};
 
-use crate::compression::decompress;
+use raftmq_message::compression::decompress;
 
 /// A message to send.
 #[derive(Debug, Clone, PartialEq, Eq)]

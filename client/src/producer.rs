@@ -19,12 +19,12 @@ use raftmq_remoting::{Command, Serialization};
 use tokio::time::Instant;
 
 use crate::client::{Client, LEADER_CHECK_INTERVAL, RetryState};
-use crate::compression::compress;
 use crate::error::{ClientError, SendError, SendOutcome};
 use crate::hooks::{Hooks, SendMessageContext, SendMessageHook};
 use crate::message::Message;
 use crate::route::{Routed, TopicRoute};
 use crate::send_result::{SendResult, SendStatus};
+use raftmq_message::compression::compress;
 
 /// The body of a message or of a whole batch may have at most this many bytes. It is the brokers' default limit.
 pub const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;

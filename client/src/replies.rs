@@ -13,8 +13,8 @@ use raftmq_remoting::{Command, PeerRequest};
 use raftmq_world::hash::HashMap;
 use tokio::sync::oneshot;
 
-use crate::compression::decompress;
 use crate::message::Message;
+use raftmq_message::compression::decompress;
 
 /// The requests that wait for a reply.
 #[derive(Debug, Default)]

@@ -69,12 +69,12 @@ impl GroupId {
     }
 
     /// Returns true if the two groups descend from the same group.
-    pub(crate) fn is_related(self, other: Self) -> bool {
+    pub fn is_related(self, other: Self) -> bool {
         self.bits() & ORIGIN_MASK == other.bits() & ORIGIN_MASK
     }
 
     /// Returns true if the groups are related, and this one was made after the other.
-    pub(crate) fn is_later_than(self, other: Self) -> bool {
+    pub fn is_later_than(self, other: Self) -> bool {
         if self.0[..15] == other.0[..15] {
             let ahead = self.0[15].wrapping_sub(other.0[15]).cast_signed();
             return ahead > 0 || ahead == i8::MIN && self > other;

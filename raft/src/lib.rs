@@ -66,6 +66,7 @@ pub use membership::forced_recovery::ForcedRecovery;
 pub use raftmq_store::{FlushMode, MessagePosition, Restart};
 pub use secret::Secret;
 pub use server::StreamHandler;
+pub use state::member_identity::stored_group_id;
 pub use state::state_image::snapshot_tables;
 pub use tables::desired_roles::DesiredRole;
 pub use tables::members::MemberInfo;

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use raftmq_cluster::layout::{GroupRecord, Layout, NodeRecord};
+use raftmq_cluster::layout::{DataOwner, GroupRecord, Layout, NodeRecord};
 use raftmq_front::{ClusterNameServers, StandInUsers};
+use raftmq_raft::{GroupId, stored_group_id};
 use tokio::time::{Instant, timeout};
 
 use crate::config::{BrokerArgs, ServedGroup};
@@ -33,6 +34,8 @@ pub(crate) struct Placement {
     first_users: Arc<StandInUsers>,
     /// The broker groups that this node may belong to: it has their data, and no member has learned otherwise yet.
     with_data: BTreeSet<String>,
+    /// The Raft group of each directory that has joined one.
+    group_ids: BTreeMap<String, GroupId>,
     /// An idle member for each broker group of the settings that has no replica here. It looks after that broker group's ports.
     refusing: BTreeMap<String, Arc<Member>>,
     /// The time at which each retired member that still runs has left the routes.
@@ -46,7 +49,11 @@ impl Placement {
         record: NodeRecord,
         file: PlacementFile,
     ) -> Self {
-        let with_data = groups_with_data(&*resources.process.world().disk, &resources.args);
+        let disk = &*resources.process.world().disk;
+        let with_data = groups_with_data(disk, &resources.args);
+        let id_of =
+            |name: &String| Some((name.clone(), stored_group_id(disk, &member_dir(&resources.args, name))?));
+        let group_ids = with_data.iter().filter_map(id_of).collect();
         Self {
             resources,
             shared,
@@ -54,6 +61,7 @@ impl Placement {
             file,
             first_users: Arc::default(),
             with_data,
+            group_ids,
             refusing: BTreeMap::new(),
             retired_at: BTreeMap::new(),
         }
@@ -76,15 +84,7 @@ impl Placement {
         let first = self.args().broker_name.clone();
         let wanted = self.wanted_groups();
         let unserved = self.with_data.iter().filter(|name| wanted.iter().all(|group| group.name != **name));
-        for name in unserved {
-            let dir = member_dir(self.args(), name);
-            tracing::warn!(
-                event = "host-setup",
-                "{} has data of {name}, which this node does not serve. To serve it, add it to the setting \
-                 `group`. To reuse the name, move the directory away and restart",
-                dir.display()
-            );
-        }
+        unserved.for_each(|name| self.report_unserved(name));
         let member = match wanted.iter().find(|group| group.name == first) {
             Some(group) => self.new_member(group, wanted.len()).await?,
             None => {
@@ -97,6 +97,27 @@ impl Placement {
         }
         self.refuse_clients(&members).await?;
         Ok(members)
+    }
+
+    fn report_unserved(&self, name: &str) {
+        let remedy = match self.owner_of(name) {
+            DataOwner::Current if self.is_copy(&self.args().broker_name) => {
+                "To serve it, run `raftmq recover --as-copy` on it too"
+            }
+            DataOwner::Current => "To serve it, add it to the setting `group`",
+            DataOwner::Retired => {
+                "That broker group was given up. `raftmq log messages --dir` reads its messages"
+            }
+            DataOwner::Displaced => {
+                "Another broker group has taken its name. Save its messages with `raftmq log messages --dir`"
+            }
+        };
+        tracing::warn!(
+            event = "host-setup",
+            "{} has data of {name}, which this node does not serve. {remedy}. To reuse the name, move the \
+             directory away and restart",
+            member_dir(self.args(), name).display()
+        );
     }
 
     /// Follows the layout until the future is dropped.
@@ -123,6 +144,10 @@ impl Placement {
         let stored = self.file.clone();
         self.file.layout = layout;
         self.announce_layout();
+        for member in members.placed().iter() {
+            let id = member.running().ok().and_then(|running| running.group.status().group_id?.parse().ok());
+            self.group_ids.extend(id.map(|id| (member.name().to_owned(), id)));
+        }
         let mut unneeded = self.unneeded_data();
         for member in members.placed().iter() {
             let name = member.name();
@@ -131,7 +156,11 @@ impl Placement {
             } else if self.is_obsolete(name) || self.is_dismissed(member) {
                 let is_released =
                     self.group(name).is_some_and(|group| group.released.contains(&self.args().id));
-                unneeded.extend((is_released && member.running().is_ok()).then(|| name.to_owned()));
+                if self.owner_of(name) == DataOwner::Displaced {
+                    self.report_unserved(name);
+                } else if is_released && member.running().is_ok() {
+                    unneeded.insert(name.to_owned());
+                }
                 self.stop(member, members).await;
             }
         }
@@ -191,17 +220,30 @@ impl Placement {
         self.resources.process.set_name_servers(ClusterNameServers { former: &former - &present, present });
     }
 
-    /// Returns true if this node's data is that of a retired broker group.
-    fn is_obsolete(&self, name: &str) -> bool {
-        self.group(name).zip(self.file.held.get(name)).is_some_and(|(group, held)| {
-            held.generation < group.generation || held.generation == group.generation && group.is_retired
+    fn owner_of(&self, name: &str) -> DataOwner {
+        let known = self.group(name).zip(self.file.held.get(name));
+        known.map_or(DataOwner::Current, |(group, held)| {
+            group.owner_of(held.generation, self.group_ids.get(name).copied())
         })
+    }
+
+    fn is_copy(&self, name: &str) -> bool {
+        self.group_ids.get(name).is_some_and(|id| id.is_copy())
+    }
+
+    fn is_obsolete(&self, name: &str) -> bool {
+        self.owner_of(name) != DataOwner::Current
     }
 
     /// Returns the retired broker groups whose data this node has to delete.
     fn unneeded_data(&self) -> BTreeSet<String> {
         let is_kept = |name: &str| self.group(name).is_some_and(|group| group.keeps_data);
-        self.file.held.keys().filter(|name| self.is_obsolete(name) && !is_kept(name)).cloned().collect()
+        self.file
+            .held
+            .keys()
+            .filter(|name| self.owner_of(name) == DataOwner::Retired && !is_kept(name))
+            .cloned()
+            .collect()
     }
 
     /// Returns true if both the layout and the member itself say that this node is no part of the broker group.
@@ -250,6 +292,12 @@ impl Placement {
             }
             Some(group) if group.founders.contains(&args.id) => true,
             Some(group) if group.nodes.contains(&args.id) => true,
+            // Beside a copy, a directory that is no copy would contact the original cluster.
+            Some(group)
+                if group.nodes.is_empty() && self.is_copy(&args.broker_name) && !self.is_copy(name) =>
+            {
+                false
+            }
             // A member with data finds out by itself whether it still belongs to its broker group.
             Some(_) => self.with_data.contains(name),
             None => args.join_cluster.is_none() || self.with_data.contains(name),
@@ -322,6 +370,7 @@ impl Placement {
             let deleted = world.threads.run(move || delete_member_data(&*disk, &dir, &node_dir)).await;
             deleted.context("the node stops")?.with_context(|| format!("delete the data of {name}"))?;
             self.with_data.remove(&name);
+            self.group_ids.remove(&name);
             tracing::info!(group = name, "this node has deleted its data of the broker group");
         }
         let deleted = std::mem::take(&mut self.file.deleting);

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raftmq_cluster::layout::Layout;
+use raftmq_raft::stored_group_id;
 use raftmq_world::Disk;
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +57,12 @@ impl PlacementFile {
     /// A missing or corrupt file says nothing. The node then gets the layout from the cluster, and deletes no data that
     /// it has from before.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Self {
-        checked_file::read(disk, &dir.join(FILE_NAME)).unwrap_or_default()
+        let mut file: Self = checked_file::read(disk, &dir.join(FILE_NAME)).unwrap_or_default();
+        // A copy must not find the nodes of its original.
+        if let Some(id) = stored_group_id(disk, dir).filter(|id| id.is_copy()) {
+            file.layout = file.layout.map(|layout| layout.for_first_group(&id.to_string()));
+        }
+        file
     }
 
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {

@@ -5,8 +5,8 @@ docs/reference/compatibility.md shows this list, and a test compares the two.
 
 from dataclasses import dataclass
 
-from deployed.clients import CPP_REMOTING, GO_GRPC
-from deployed.history import Outcome, Rule
+from deployed.clients import CPP_REMOTING
+from deployed.history import Rule
 from deployed.judges.ledger import Ledger
 from deployed.judges.violation import Signature, Violation
 
@@ -29,17 +29,6 @@ def fails_unseen_message(violation: Violation, ledger: Ledger) -> bool:
     clients = {one.client for one in ledger.history.instances if one.base == violation.base}
     is_of_cpp = violation.rule in (Rule.NOT_REPEATED, Rule.UNTRIED) and clients == {CPP_REMOTING.name}
     return is_of_cpp and ledger.is_dead(violation.base, violation.messages[0])
-
-
-def overtakes_failed_message(violation: Violation, ledger: Ledger) -> bool:
-    if violation.rule is not Rule.ORDER:
-        return False
-    older, newer = violation.messages
-    overtaker = ledger.successes(violation.base, newer)[0]
-    return ledger.instances[overtaker.instance].client == GO_GRPC.name and any(
-        one.outcome is Outcome.FAILED and one.ended_ms <= overtaker.began_ms
-        for one in ledger.deliveries(violation.base, older)
-    )
 
 
 CLIENT_BUGS = (
@@ -69,14 +58,6 @@ CLIENT_BUGS = (
         "1.x and 2.1.2",
         "The clients have no TLS, so a cluster from `raftmq init --secure` refuses them.",
         'Set `tls = "permissive"` on the nodes. The clients still have to log in.',
-    ),
-    ClientBug(
-        "Go, with gRPC",
-        "5.1.4",
-        "An orderly push consumer goes on with the next messages while a failed one waits for its retry, "
-        "which breaks their order.",
-        "Retry inside the listener, and never return `FAILURE`.",
-        overtakes_failed_message,
     ),
     ClientBug(
         "Python, with gRPC",

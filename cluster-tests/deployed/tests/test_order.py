@@ -63,11 +63,8 @@ class Order(Story):
         self.swap(160, "go-grpc", "python-grpc")
         self.assert_verdict(Rule.ORDER)
 
-    def test_go_consumer_explains_only_the_overtaking_of_a_failed_message(self) -> None:
+    def test_no_consumer_may_overtake_a_failed_message(self) -> None:
         self.swap(10)
         self.run_instance(BASE, "go-grpc")
-        self.assert_verdict(Rule.ORDER)
         self.deliver(self.history.messages[0], 11.5, Outcome.FAILED)
-        self.assert_verdict(Rule.ORDER, cause="a bug of Go")
-        self.run_instance(BASE, "java-grpc")
         self.assert_verdict(Rule.ORDER)

@@ -292,6 +292,26 @@ fn right_to_update_neither_creates_a_consumer_group_nor_reads_a_message() {
     cluster.manage(1, "user set mover --allow Group:*=Create,Update --allow Topic:*=Get,Update");
     expect("offset copy billing fresh", 0, "has the offsets");
     expect("message skip Orders broker-a/0/0 --group billing", 3, "there is no topic");
+    cluster.manage(1, "user set mover --allow Group:audit=All");
+    expect("offset copy billing audit", 4, "billing");
+    cluster.manage(1, "user set mover --deny Topic:Payroll=All --deny Topic:%DLQ%billing=All");
+    expect("dlq resend billing --all --containing salary", 4, "%DLQ%billing");
+    expect("group discard-deferred billing", 4, "all topics");
+}
+
+#[test]
+fn lower_role_is_refused_while_another_rule_grants_the_higher_one() {
+    let mut cluster = SecuredCluster::new();
+    cluster.start(1, &["broker-a"], &[1], &[1]);
+    cluster.wait_until_ready(1);
+    cluster.manage(1, "user add wide --allow *=All");
+    let mut owner = Folder::new();
+    owner.set_variable("RAFTMQ_CLIENT_TOKEN", &cluster.manage(1, "user add owner --role own"));
+    let command = format!("user set wide --role view --addr {}", cluster.address(1, PortKind::Admin));
+    owner.expect(&command, 2, "would still give it the role operate");
+    owner.expect(&format!("{command} --revoke *"), 0, "");
+    owner.expect(&format!("{command} --revoke Topic:typo"), 0, "had no rule for exactly Topic:typo");
+    owner.expect(&format!("{command} --deny *=All"), 0, "come before this denial");
 }
 
 #[test]

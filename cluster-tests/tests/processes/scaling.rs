@@ -2,6 +2,8 @@
 
 mod endpoints;
 mod metadata;
+mod restores;
+mod unread;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};

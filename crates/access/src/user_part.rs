@@ -21,6 +21,8 @@ pub enum UserField {
     RequestRate,
     ByteRate,
     Rules(ResourcePattern),
+    /// The rules for all resources, and the absence of other permissions.
+    AllRules,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +48,10 @@ pub enum UserPart {
         rules: Vec<Rule>,
     },
     NoRules,
+    /// Removes the permissions for all other resources.
+    OnlyResources(BTreeSet<ResourcePattern>),
+    /// Has an effect only where it takes a right away. Its writer cannot tell, as it may have lost that right earlier.
+    IfRevoking(Box<UserPart>),
 }
 
 impl User {
@@ -63,6 +69,9 @@ impl User {
             UserField::Addresses => UserPart::Addresses(self.trusted_addresses.clone()),
             UserField::RequestRate => UserPart::RequestRate(self.limits.requests_per_second),
             UserField::ByteRate => UserPart::ByteRate(self.limits.bytes_per_second),
+            UserField::AllRules => UserPart::OnlyResources(
+                self.rules.as_slice().iter().map(|rule| rule.resource.clone()).collect(),
+            ),
             UserField::Rules(resource) => {
                 UserPart::Rules(resource.clone(), self.rules_for(resource).to_vec())
             }
@@ -82,7 +91,10 @@ impl User {
         let rules = self.rules.as_slice().iter().chain(old.rules.as_slice());
         let mut fields: BTreeSet<_> = rules.map(|rule| Rules(rule.resource.clone())).collect();
         fields.extend([Secret, Super, Enabled, Addresses, RequestRate, ByteRate]);
-        fields.retain(|field| self.part(field) != old.part(field));
+        let names_all_rules = named.contains(&UserField::AllRules);
+        fields.retain(|field| {
+            self.part(field) != old.part(field) || names_all_rules && matches!(field, Rules(_))
+        });
         fields.union(named).map(|field| self.part(field)).collect()
     }
 }
@@ -129,6 +141,8 @@ impl UserPart {
             }
             Self::Policy { resource, is_default, .. } => return format!("policy/{resource} {is_default}"),
             Self::NoRules => "no rules",
+            Self::OnlyResources(_) => "only resources",
+            Self::IfRevoking(part) => return part.name() + "?",
         }
         .to_owned()
     }
@@ -140,7 +154,15 @@ impl UserPart {
             (Self::AddedRules(_, rules), user) => {
                 *user = user.take().map(|old| Editor::with_rules(old, rules))
             }
+            (Self::IfRevoking(part), user) => {
+                if part.revokes(user.as_ref()) {
+                    part.apply(user);
+                }
+            }
             (_, None) => {}
+            (Self::OnlyResources(kept), Some(user)) => {
+                user.rules.remove(|rule| rule.allows && !kept.contains(&rule.resource))
+            }
             (Self::Secret(secret), Some(user)) => user.secret = secret,
             (Self::Super(is_super), Some(user)) => user.is_super = is_super,
             (Self::Enabled(is_enabled), Some(user)) => user.is_enabled = is_enabled,
@@ -162,11 +184,23 @@ impl UserPart {
         }
     }
 
+    /// Returns the part for the broker groups that get only revocations. `old` is the user of the writer.
+    pub fn as_revocation(&self, old: Option<&User>) -> Option<Self> {
+        match self {
+            _ if self.revokes(old) => Some(self.clone()),
+            Self::Addresses(_) | Self::Rules(..) | Self::AddedRules(..) | Self::Policy { .. } => {
+                Some(Self::IfRevoking(Box::new(self.clone())))
+            }
+            _ => None,
+        }
+    }
+
     /// Returns true if the part may take a login or a right away from the user `old`.
-    pub fn revokes(&self, old: Option<&User>) -> bool {
+    fn revokes(&self, old: Option<&User>) -> bool {
         match (self, old) {
             (Self::Whole(new), _) => new.is_none() || old.is_some(),
-            (Self::Secret(_) | Self::NoPermissions(_) | Self::NoRules, _) => true,
+            (Self::IfRevoking(part), _) => part.revokes(old),
+            (Self::Secret(_) | Self::NoPermissions(_) | Self::NoRules | Self::OnlyResources(_), _) => true,
             (Self::Super(is_granted) | Self::Enabled(is_granted), _) => !is_granted,
             (Self::RequestRate(_) | Self::ByteRate(_), _) | (_, None) => false,
             (Self::Addresses(new), Some(old)) => {

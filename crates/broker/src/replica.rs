@@ -4,7 +4,7 @@
 pub(crate) mod term;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use raftmq_archive::{Archive, ArchiveOptions, on_thread_with_loads};
@@ -17,6 +17,7 @@ use crate::counters::tasks::TaskMonitor;
 use crate::error::{Error, NotServing};
 use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
 use crate::replica::term::LatestTerm;
+use crate::state::SubjectKind;
 use crate::state::{CONFIRMATION_FEATURE_LEVEL, Incident, State, SubscriptionGroup, push_event};
 
 /// Role in which a member serves a pull.
@@ -35,6 +36,8 @@ pub struct Replica {
     role: watch::Receiver<RoleState>,
     node_id: u64,
     stopping: AtomicBool,
+    /// The term in which this leader has last applied all changes of the cluster, or 0 if it may lack some.
+    reconciled_term: AtomicU64,
     latest_term: LatestTerm,
     tasks: TaskMonitor,
     /// The events that are not in the log yet.
@@ -60,9 +63,24 @@ impl Replica {
             group,
             state,
             stopping: AtomicBool::new(false),
+            reconciled_term: AtomicU64::new(0),
             new_events: watch::Sender::default(),
             latest_term: LatestTerm::default(),
         }
+    }
+
+    pub fn set_reconciled(&self, is_reconciled: bool) {
+        self.reconciled_term
+            .store(if is_reconciled { self.role.borrow().term } else { 0 }, Ordering::Relaxed);
+    }
+
+    /// Returns true if another broker group may know of a change that this one has missed.
+    pub(crate) fn may_lack_changes(&self) -> bool {
+        self.reconciled_term.load(Ordering::Relaxed) != self.role.borrow().term
+            && self.state.records.read(|stored| {
+                let mut names = stored.set.of_kind(SubjectKind::Broker).map(|record| &record.subject.name);
+                names.next().is_some_and(|first| names.any(|name| name != first))
+            })
     }
 
     /// Returns the Raft group.

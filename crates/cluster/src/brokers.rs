@@ -141,9 +141,8 @@ impl Brokers {
         let members = self.members.names();
         let mut registered: BTreeMap<_, BTreeSet<_>> =
             members.iter().map(|name| (name.as_str(), BTreeSet::new())).collect();
-        let layout = node.layout();
-        let expected = layout.iter().flat_map(|layout| layout.expected_groups());
-        registered.extend(expected.map(|name| (name.as_str(), BTreeSet::new())));
+        let expected = node.layout().map(|layout| layout.groups_with_topics()).unwrap_or_default();
+        registered.extend(expected.iter().map(|name| (name.as_str(), BTreeSet::new())));
         let brokers = answers.iter().flat_map(|answer| answer.broker_addr_table.values());
         for broker in brokers.filter(|broker| broker.cluster == node.cluster) {
             // A name server may still list this node's member for a while after its removal.

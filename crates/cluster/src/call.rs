@@ -429,6 +429,11 @@ pub enum Laggard {
         group: String,
         client_id: String,
     },
+    /// A consumer group has a backlog that none of its consumers can read now.
+    Hidden {
+        group: String,
+        topic: String,
+    },
     /// The leader is new, so some broadcasting consumers may not have reached it yet.
     Unknown,
 }

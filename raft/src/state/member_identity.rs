@@ -10,11 +10,12 @@
 //! crash in between does no harm. Only the sole voter of a group keeps its Raft id, because its log contains that id, and no
 //! other member relies on its votes.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftmq_store::{Store, StoreError};
-use raftmq_world::Random;
+use raftmq_world::{Disk, Random};
 use serde::{Deserialize, Serialize};
 
 use crate::group_id::GroupId;
@@ -98,6 +99,12 @@ fn read_identity(store: &Store) -> Result<Option<IdentityRecord>, StoreError> {
         ))),
         None => Ok(None),
     }
+}
+
+/// Returns the group to which a directory belongs, without opening its store. It is `None` if the directory does not tell.
+pub fn stored_group_id(disk: &dyn Disk, dir: &Path) -> Option<GroupId> {
+    let bytes = disk.read(&dir.join(IDENTITY_FILE)).ok()??;
+    record_file::decode_record_file::<IdentityRecord>(&bytes)?.group
 }
 
 /// Returns the reason if this directory may have lost a vote or an acknowledgement.

@@ -9,6 +9,7 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use raftmq_api::text::counted;
+use raftmq_api::text::one_line;
 use raftmq_api::{ChangeTopic, CreateTopic, GetTopic, ProblemKind, Service, TopicPermission, split_answer};
 use raftmq_broker::queue::copies::resent_properties;
 use raftmq_broker::state::{MESSAGE_TYPE, MessageType, Topic, perm};
@@ -118,8 +119,12 @@ pub(super) async fn run(
         with_progress(sending, progress).await.with_context(|| format!("{}, and {remedy}", progress()))?;
     }
     // The permission and the type of messages come last, as they may forbid the sends.
-    if !keeps_settings {
-        target.apply(settings).await?;
+    if keeps_settings {
+        target.report_other_attributes(settings).await?;
+    } else {
+        // Queues that the topic had lost before its deletion have got their messages back too.
+        let read_queues = if queues > settings.queues() { queues } else { settings.read_queues };
+        target.apply(&Topic { read_queues, ..Topic::clone(settings) }).await?;
     }
     let sent = counted(incarnation.messages - skipped, "message");
     let before = if skipped > 0 { format!("; it had {skipped} already") } else { String::new() };
@@ -184,12 +189,8 @@ impl Target {
     /// Fails if the topic is in use for other messages than those of lite topics. A topic without a type that has the name from
     /// the backup is the parent itself, which a producer has created again.
     async fn check_may_become_parent(&self, old_name: &str) -> anyhow::Result<()> {
-        let Self { topic, broker, .. } = self;
-        let answer = self.service.execute(GetTopic { topic: topic.clone() }.into()).await?;
-        let configs = split_answer::<raftmq_api::Topic>(&answer)?.0.configs;
-        let config = configs.iter().find(|config| config.broker == *broker);
-        let config =
-            config.with_context(|| format!("{broker} does not report the settings of {topic}: try again"))?;
+        let topic = &self.topic;
+        let config = self.config().await?;
         ensure!(
             config
                 .attributes
@@ -199,6 +200,29 @@ impl Target {
              new topic, or first run `raftmq topic change {topic} --attribute {}`",
             parent_attribute()
         );
+        Ok(())
+    }
+
+    async fn config(&self) -> anyhow::Result<raftmq_api::TopicConfig> {
+        let Self { topic, broker, .. } = self;
+        let answer = self.service.execute(GetTopic { topic: topic.clone() }.into()).await?;
+        let configs = split_answer::<raftmq_api::Topic>(&answer)?.0.configs;
+        let config = configs.into_iter().find(|config| config.broker == *broker);
+        config.with_context(|| format!("{broker} does not report the settings of {topic}: try again"))
+    }
+
+    /// The operator decides about these, because a shorter retention or another type would hit the present messages and producers.
+    async fn report_other_attributes(&self, settings: &Topic) -> anyhow::Result<()> {
+        let present = self.config().await.map(|config| config.attributes).unwrap_or_default();
+        for (name, value) in
+            settings.attributes.iter().filter(|(name, value)| present.get(*name) != Some(value))
+        {
+            let attribute = one_line(format!("{name}={value}"));
+            print_line(format_args!(
+                "warning: {} keeps its present settings, but had {attribute} in the backup: set that with `raftmq topic change --attribute`",
+                self.topic
+            ))?;
+        }
         Ok(())
     }
 

@@ -135,7 +135,7 @@ pub(crate) const TASKS: &[(&str, &str, &str)] = &[
     ("Resend all dead letters", "dlq resend billing --all", ""),
     ("Delete dead letters", "dlq delete billing", "deleteTopic -t %DLQ%billing"),
     ("List delayed messages", "delay list --topic Orders", ""),
-    ("Cancel delayed messages", "delay cancel Orders", ""),
+    ("Cancel delayed messages, except those with a level", "delay cancel Orders", ""),
     ("List open transactions", "transaction list", ""),
     ("Commit a transaction", "transaction commit broker-a/17", ""),
     ("Roll a transaction back", "transaction rollback broker-a/17", ""),

@@ -1,5 +1,6 @@
 //! `raftmq cluster`: runs a trial group of three nodes on this machine, and finishes the upgrade of any group.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Subcommand, value_parser};
-use raftmq_api::{FinishUpgrade, Request};
+use raftmq_api::{FinishUpgrade, ProblemKind, Request};
 use raftmq_broker::archive::BucketError;
 use raftmq_world::{World, program};
 use rustix::process::{Pid, Signal};
@@ -22,6 +23,7 @@ use crate::cli::operations::terminal::note;
 use crate::cli::target::{DEFAULT_TRIAL_FOLDER, Target, TargetArgs, trial_addresses};
 use crate::cli::trial_directory::{NODES, PORT_OFFSET_MAX, TrialDirectory, UpOptions, read_sources};
 use crate::cli::wording::INSTEAD_OF_TRIAL;
+use crate::http_client::group::AdminClient;
 use crate::output::print_line;
 use crate::storage::archive_bucket;
 use crate::storage::place::Place;
@@ -588,12 +590,32 @@ impl Cluster<'_> {
             target.world = self.dir.as_node(self.world);
         }
         let operator = Operator::of_target(target, common);
-        for (name, _) in operator.node(broker).await?.groups_of_cluster().await? {
+        let groups = operator.node(broker).await?.groups_of_cluster().await?;
+        if groups.len() > 1 {
+            check_same_release(&groups).await?;
+        }
+        for (name, _) in groups {
             let request = Request::from(FinishUpgrade { broker: name.clone() });
             operator.confirm_at_terminal(&request.effect().unwrap_or_default()).await?;
             operator.change(&request).await?;
             print_line(format_args!("the upgrade of {name} is finished"))?;
         }
         Ok(())
+    }
+}
+
+/// A broker group compares only its own members, so one whose nodes are all old would finish without a change.
+async fn check_same_release(groups: &[(String, AdminClient<'_>)]) -> anyhow::Result<()> {
+    let mut nodes_by_level = BTreeMap::new();
+    for (name, group) in groups {
+        let cluster =
+            group.fetch_cluster(&group.addr).await.with_context(|| format!("ask {name} for its release"))?;
+        nodes_by_level.extend(
+            cluster.members.iter().filter_map(|member| Some((member.highest_feature_level?, member.id))),
+        );
+    }
+    match nodes_by_level.values().next().filter(|_| nodes_by_level.len() > 1) {
+        Some(node) => Err(ProblemKind::Refused.with(format!("node {node} still runs an earlier release, so no upgrade is finished: upgrade that node first")).into()),
+        None => Ok(()),
     }
 }

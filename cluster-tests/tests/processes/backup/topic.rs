@@ -44,7 +44,8 @@ fn deleted_topic_returns_with_its_queues_order_ids_and_settings() {
     };
     site.client("send Other newer", "");
     refuses("--topic Orders --into Other", "has other messages");
-    site.manage("restore copy --topic Orders --into Other --append", "with 41 messages");
+    let appended = site.manage("restore copy --topic Orders --into Other --append", "with 41 messages");
+    assert!(appended.contains("had dedup.window.ms=654321 in the backup"), "{appended}");
     wait_until("the new queues", || content(&site, "Other").len() == 42);
     site.manage("topic create Wide --queues 20", "");
     site.client("send Wide newer --queue broker-a/19", "");

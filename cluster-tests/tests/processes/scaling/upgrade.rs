@@ -122,6 +122,10 @@ fn backup_from_before_the_upgrade_gets_the_users_that_were_changed_since() {
     cluster.succeed(4, "backup backups --broker broker-b");
     cluster.binary = None;
     for node in 1..=4 {
+        if node == 4 {
+            let (status, text) = cluster.run(1, "cluster finish-upgrade --yes");
+            assert!(status != 0 && text.contains("node 4 still runs an earlier release"), "{text}");
+        }
         stop(cluster.processes.remove(&node).unwrap());
         cluster.start(&[node]);
     }

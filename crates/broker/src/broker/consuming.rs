@@ -172,11 +172,12 @@ impl<C: Connection> Broker<C> {
         let OffsetCopy { source, destination } = copy;
         match self.replica.state().groups.get(destination).filter(|group| group.lite().is_some()) {
             Some(bound) if bound.lite().is_some_and(|lite| is_selected(lite.parent)) => {
-                self.lite.copy_offsets(source, bound).await
+                self.lite.copy_offsets(source, bound).await?;
             }
-            Some(_) => Ok(()),
-            None => self.resets().copy_offsets(source, destination, is_selected).await,
+            Some(_) => return Ok(()),
+            None => self.resets().copy_offsets(source, destination, is_selected.clone()).await?,
         }
+        self.hold_like(source, destination, is_selected).await
     }
 
     /// Returns the sorted names of the consumer groups that have offsets in a topic, subscribe to it, or are bound to it.

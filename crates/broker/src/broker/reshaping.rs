@@ -19,7 +19,7 @@ use crate::queue::QueueKind;
 use crate::queue::reader::QueueReader;
 use crate::state::{
     Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, NewQueue, Reshaping, RoutePhase, Stage,
-    Topic, perm,
+    Topic,
 };
 
 /// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,
@@ -249,6 +249,31 @@ impl<C: Connection> Broker<C> {
         self.change_barriers(|_| BarrierCommand::Release { id, topic: topic.clone(), readers }).await
     }
 
+    /// Makes a consumer group wait at the same barriers as the one whose offsets it gets.
+    pub(super) async fn hold_like(
+        &self,
+        source: &str,
+        reader: &str,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<(), Error> {
+        if self.replica.group().feature_level() < Barriers::HOLD_FEATURE_LEVEL {
+            return Ok(());
+        }
+        for barrier in self.replica.state().barriers.all() {
+            let Reshaping { id, ref topic, .. } = barrier.reshaping;
+            if let Some(&phase) = barrier.held.get(source).filter(|_| is_selected(topic)) {
+                self.change_barriers(|_| BarrierCommand::Hold {
+                    id,
+                    topic: topic.clone(),
+                    reader: reader.to_owned(),
+                    phase,
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn change_barriers(&self, command: impl FnOnce(u64) -> BarrierCommand) -> Result<(), Error> {
         let leadership = Leadership::current(&self.replica)?;
         let command = command(self.replica.store().max_physical_offset());
@@ -275,8 +300,8 @@ impl<C: Connection> Broker<C> {
     fn has_consumed(&self, barrier: &Barrier, group: &str, phase: RoutePhase) -> Result<bool, StoreError> {
         let replica = &self.replica;
         let name = &barrier.reshaping.topic;
-        // Nobody waits for messages that the consumer group cannot get.
-        let topic = replica.state().topics.get(name).filter(|topic| topic.perm & perm::READ != 0);
+        // A release is final, so messages count even while their topic or queue is not readable.
+        let topic = replica.state().topics.get(name);
         let Some((topic, settings)) = topic.zip(replica.state().groups.get(group)) else { return Ok(true) };
         let dispatched = replica.store().dispatched_physical_offset();
         if let Some(lite) = settings.lite().filter(|lite| lite.parent == name) {
@@ -284,7 +309,7 @@ impl<C: Connection> Broker<C> {
             return Ok(end <= dispatched
                 && LiteLag::of(replica, lite)?.oldest.is_none_or(|oldest| oldest.physical_offset >= end));
         }
-        for queue_id in 0..topic.read_queues {
+        for queue_id in 0..topic.queues() {
             let end = barrier.end_of(phase, queue_id);
             if end > dispatched {
                 return Ok(false);

@@ -1,6 +1,9 @@
 //! [`Audience`]: the running consumers of a consumer group, as far as they decide which messages a reader gets.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_world::hash::hash_of;
 
 use super::data::{Connection, ConsumeSettings, MessageModel};
 use super::registry::ClientRegistry;
@@ -55,6 +58,8 @@ pub(crate) trait SubscriptionLookup: Send + Sync {
     /// Returns the subscriptions of a member that has this version of its subscription to a topic, or else those of the
     /// member with the newest version.
     fn subscriber(&self, group: &str, topic: &str, version: i64) -> Option<MemberSubscriptions>;
+    /// Returns for how long a consumer group has had a subscriber to a topic.
+    fn subscription_age(&self, group: &str, topic: &str) -> Option<Duration>;
     /// Returns the client id of the member on a connection.
     fn client_id(&self, group: &str, connection: u64) -> Option<Arc<str>>;
 }
@@ -89,5 +94,9 @@ impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
 
     fn client_id(&self, group: &str, connection: u64) -> Option<Arc<str>> {
         Some(self.tables.lock().consumers.get(group)?.members.get(connection)?.client.id.clone())
+    }
+
+    fn subscription_age(&self, group: &str, topic: &str) -> Option<Duration> {
+        Some(self.tables.lock().consumers.get(group)?.subscribed_at.get(&hash_of(topic))?.elapsed())
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use raftmq_world::hash::hash_of;
 use tokio::time::Instant;
 
 use super::address_counts::AddressCounts;
@@ -28,6 +29,8 @@ pub(super) struct ConsumerGroup<C: Connection> {
     pub(super) running: Arc<[Arc<Subscriptions>]>,
     /// The subscribed topics that some variants have lacked, each with the time at which that began.
     pub(super) added_topics: BTreeMap<String, Instant>,
+    /// The time since which each topic has had a subscriber, by the hash of its name.
+    pub(super) subscribed_at: BTreeMap<u64, Instant>,
 }
 
 impl<C: Connection> Default for ConsumerGroup<C> {
@@ -38,6 +41,7 @@ impl<C: Connection> Default for ConsumerGroup<C> {
             variants: BTreeMap::new(),
             running: Arc::default(),
             added_topics: BTreeMap::new(),
+            subscribed_at: BTreeMap::new(),
         }
     }
 }
@@ -159,6 +163,8 @@ impl<C: Connection> ConsumerGroup<C> {
         for topic in running.iter().flat_map(|variant| variant.topics()) {
             *subscribers.entry(topic).or_insert(0) += 1;
         }
+        let since = |hash| (hash, self.subscribed_at.get(&hash).copied().unwrap_or_else(Instant::now));
+        self.subscribed_at = subscribers.keys().map(hash_of).map(since).collect();
         self.added_topics.retain(|topic, _| subscribers.contains_key(topic.as_str()));
         for (topic, _) in subscribers.into_iter().filter(|(_, variants)| *variants < running.len()) {
             self.added_topics.entry(topic.to_owned()).or_insert_with(Instant::now);

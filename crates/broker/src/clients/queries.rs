@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::SubscriptionLookup;
 use super::data::{
     Client, Connection, ConsumeSettings, ConsumeType, ConsumerData, Membership, MessageModel, Subscription,
 };
@@ -109,6 +110,11 @@ impl<C: Connection> ClientRegistry<C> {
         let groups = tables.consumers.iter().map(|(name, group)| (name, group.consume_settings));
         let broadcasting = groups.filter(|(_, settings)| settings.model == MessageModel::Broadcasting);
         broadcasting.map(|(name, settings)| (name.clone(), settings.kind)).collect()
+    }
+
+    /// Returns true if a consumer group has consumers, and all of them broadcast.
+    pub fn is_broadcasting(&self, group: &str) -> bool {
+        self.audience(group, None).is_some_and(|audience| audience.is_broadcasting())
     }
 
     /// Returns the client id of each member of a consumer group.

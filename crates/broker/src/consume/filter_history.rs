@@ -19,6 +19,8 @@ use crate::state::{FilterTexts, HISTORY_FEATURE_LEVEL, ReadingStep, SkipCommand,
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// All consumer groups are compared at this interval, as a deletion or a full table removes their records.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
+/// A full table empties itself. If the running filters alone fill it, they are written again only at this interval.
+const REFILL_INTERVAL: Duration = Duration::from_secs(3600);
 /// Longer filters are recorded as one that nobody can parse, which makes timelines say "unknown".
 const FILTER_BYTES_MAX: usize = 8 << 10;
 
@@ -33,9 +35,15 @@ impl<C: Connection> LeaderTask for FilterRecorder<'_, C> {
     async fn lead(&self, leadership: Leadership) {
         let mut due = BTreeSet::new();
         let mut review_at = Instant::now();
+        let mut begin_at = Instant::now();
         self.replica.group().wait_for_first_feature_level().await;
         loop {
-            if review_at <= Instant::now() && self.begin(&leadership).await == Ok(true) {
+            let has_begun = self.replica.state().offsets.skips.has_begun();
+            let due_at = if has_begun { review_at } else { begin_at };
+            if due_at <= Instant::now() && self.begin(&leadership).await == Ok(true) {
+                if !has_begun {
+                    begin_at = Instant::now() + REFILL_INTERVAL;
+                }
                 review_at = Instant::now() + REVIEW_INTERVAL;
                 due.extend(self.clients.consumer_groups());
             }

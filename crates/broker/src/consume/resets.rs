@@ -162,7 +162,8 @@ impl OffsetResetter {
             state.lanes.lane_set_of(base).filter(|lane_set| lane_set.base == base && state.topics.has(topic));
         let mut lanes: BTreeSet<_> =
             lane_set.iter().flat_map(|lane_set| lane_set.lanes()).map(str::to_owned).collect();
-        lanes.retain(|lane| state.offsets.has_begun(lane, topic));
+        // A lane without an offset would begin at its creation, and hand the skipped messages to its base group.
+        lanes.retain(|lane| skips_retries || state.offsets.has_begun(lane, topic));
         lanes.extend(if skips_retries { self.owing_lanes(base) } else { Vec::new() });
         lanes.into_iter().collect()
     }
@@ -408,6 +409,8 @@ impl OffsetResetter {
         let mut deferred: Vec<_> = holders.iter().flat_map(|group| state.deferred.of_group(group)).collect();
         deferred.retain(|(queue, _)| is_copied(&queue.topic));
         holders.retain(|_| source != destination);
+        let mut carried: Vec<_> = holders.iter().flat_map(|group| self.carried_leases(group)).collect();
+        carried.retain(|(queue, _)| is_copied(&queue.topic));
         let retries: Vec<_> =
             holders.iter().flat_map(|group| self.retries.owed_retries(&lock, group)).collect();
         drop(lock);
@@ -432,7 +435,25 @@ impl OffsetResetter {
                 leadership.write(Entry::command::<Deferred>(Purpose::Ordinary, &command)?).in_time().await?;
             }
         }
+        for (queue, offsets) in carried {
+            let queue = PopQueue { group: destination.to_owned(), ..queue };
+            self.copy_to_retries(&leadership.lock_copies().await, &queue, &offsets).await?;
+        }
         Box::pin(self.retries.bequeath(&mut leadership, retries, destination, is_selected)).await
+    }
+
+    /// Returns a group's messages in flight that no offset reaches any more, because only a parcel has them.
+    fn carried_leases(&self, group: &str) -> Vec<(PopQueue, Vec<u64>)> {
+        let state = self.replica.state();
+        let of_queues = state.pops.of_group(group).into_iter().filter_map(|(topic, queue_id, leases)| {
+            let first = self.queues.offset_bounds(&topic, queue_id).0;
+            let is_carried = state.carried.test_for(&topic, queue_id);
+            let expired =
+                leases.messages_from(0).map(|(offset, _)| offset).take_while(|offset| *offset < first);
+            let offsets: Vec<_> = expired.filter(|offset| is_carried(*offset)).collect();
+            (!offsets.is_empty()).then(|| (PopQueue::new(group, &topic, queue_id), offsets))
+        });
+        of_queues.collect()
     }
 
     /// Deletes the offsets that a group has in one topic, together with its retries and deferred messages of that topic.

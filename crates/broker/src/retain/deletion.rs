@@ -27,6 +27,9 @@ use crate::state::{
     Views,
 };
 
+/// This many request modes fit one change, even with the longest names.
+const MODES_PER_CHANGE_MAX: usize = 256;
+
 /// Deletes a topic or a light queue with its messages and offsets. It names one that may be deleted.
 #[derive(Clone, Copy, Debug)]
 pub struct TopicDeletion<'a> {
@@ -271,11 +274,16 @@ impl Deletions {
             change =
                 change.with_command::<UnusedGroups>(&UnusedGroupCommand::Forget(vec![name.to_owned()]))?;
         }
-        for mode in
-            self.replica.state().request_modes.all().iter().filter(|mode| mode.group_and_topic().0 == name)
-        {
-            change = change
-                .with_command::<RequestModes>(&NamedCommand::Delete { name: mode.name().to_owned() })?;
+        let mut modes = self.replica.state().request_modes.all();
+        modes.retain(|mode| mode.group_and_topic().0 == name);
+        for (count, mode) in (1..).zip(modes) {
+            let deletion = NamedCommand::Delete { name: mode.name().to_owned() };
+            change = if count % MODES_PER_CHANGE_MAX == 0 {
+                leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
+                Change::new::<RequestModes>(&deletion)?
+            } else {
+                change.with_command::<RequestModes>(&deletion)?
+            };
         }
         leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
     }

@@ -223,7 +223,7 @@ impl Retention {
         topic: Option<Topic>,
     ) -> Result<ExpiryPreview, Error> {
         let rules = Rules::now(&self.replica, self.dynamic_config.current().retention.clone());
-        let rules = rules.ok_or(NotServing::NotReady)?;
+        let rules = Rules { may_be_outdated: false, ..rules.ok_or(NotServing::NotReady)? };
         let is_deletion_time = settings.is_deletion_hour(rules.time.now_ms());
         let proposed = self.inventory(Rules { settings, is_deletion_time, ..rules.clone() }, open);
         let proposed = Inventory { proposed_topic: topic, ..proposed };
@@ -375,6 +375,7 @@ impl Retention {
         let is_full = group.disks().iter().any(|disk| disk.used >= rules.settings.disk_used)
             || group.check_disk_space().is_err();
         rules.is_deletion_time |= is_full;
+        rules.may_be_outdated &= !is_full;
         Inventory {
             replica: self.replica.clone(),
             rules,

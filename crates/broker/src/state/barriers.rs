@@ -132,6 +132,13 @@ pub enum BarrierCommand {
         topic: String,
         readers: Vec<(String, RoutePhase)>,
     },
+    /// Lets a consumer group consume only up to this phase.
+    Hold {
+        id: u64,
+        topic: String,
+        reader: String,
+        phase: RoutePhase,
+    },
 }
 
 type ByTopic = BTreeMap<String, Vec<Arc<Barrier>>>;
@@ -145,6 +152,7 @@ pub struct Barriers {
 
 impl Barriers {
     pub const FEATURE_LEVEL: FeatureLevel = 9;
+    pub(crate) const HOLD_FEATURE_LEVEL: FeatureLevel = 10;
 
     pub fn all(&self) -> Vec<Arc<Barrier>> {
         self.by_topic.read().values().flatten().cloned().collect()
@@ -187,8 +195,12 @@ impl Table for Barriers {
     type Outcome = ();
     type Image = Vec<Barrier>;
 
-    fn level(_: &BarrierCommand) -> FeatureLevel {
-        Self::FEATURE_LEVEL
+    fn level(command: &BarrierCommand) -> FeatureLevel {
+        if matches!(command, BarrierCommand::Hold { .. }) {
+            Self::HOLD_FEATURE_LEVEL
+        } else {
+            Self::FEATURE_LEVEL
+        }
     }
 
     fn apply(&self, command: BarrierCommand) -> Result<(), StoreError> {
@@ -215,6 +227,11 @@ impl Table for Barriers {
                 change(barriers, id, |barrier| barrier.advance(stage, log_end));
                 !barriers.is_empty()
             }),
+            BarrierCommand::Hold { id, topic, reader, phase } => {
+                if let Some(barriers) = by_topic.get_mut(&topic) {
+                    change(barriers, id, |barrier| barrier.held.extend([(reader, phase)]));
+                }
+            }
             BarrierCommand::Release { id, topic, readers } => {
                 let mut barriers = by_topic.remove(&topic).unwrap_or_default();
                 change(&mut barriers, id, |barrier| barrier.release(readers));

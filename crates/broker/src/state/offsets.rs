@@ -109,7 +109,7 @@ impl Offsets {
     }
 
     /// Returns true if a group has an offset in some queue of a topic.
-    pub(crate) fn has_begun(&self, group: &str, topic: &str) -> bool {
+    pub fn has_begun(&self, group: &str, topic: &str) -> bool {
         self.committed.read().has_topic(group, topic)
     }
 

@@ -159,7 +159,7 @@ impl Pops {
     }
 
     /// Returns the terms of a message if it is in flight from the delivery that `receipt` names.
-    pub(crate) fn terms_of(&self, queue: &PopQueue, receipt: Receipt) -> Option<LeaseTerms> {
+    pub fn terms_of(&self, queue: &PopQueue, receipt: Receipt) -> Option<LeaseTerms> {
         let leases = self.get(&queue.group, &queue.topic, queue.queue_id)?;
         leases.terms_of(receipt)
     }

@@ -101,15 +101,24 @@ impl Layout {
             // A retired broker group returns only if an operator has restored it, which gives it another id.
             let is_new = known.is_none_or(|group| group.is_retired && group.id != membership.group_id);
             if is_new && (*broker == self.first_group || self.has_nodes_of(membership)) {
-                let generation = known.map_or(0, |retired| retired.generation + 1);
-                let slot = self.free_slot(broker).filter(|_| *broker != self.first_group);
-                self.groups
-                    .insert(broker.clone(), GroupRecord { generation, slot, ..GroupRecord::default() });
+                let new = known.map(GroupRecord::successor).unwrap_or_default();
+                let slot = self.served_slot(broker, membership).or_else(|| self.free_slot(broker));
+                let slot = slot.filter(|_| *broker != self.first_group);
+                self.groups.insert(broker.clone(), GroupRecord { slot, ..new });
             }
             if let Some(group) = self.groups.get_mut(broker).filter(|group| !group.is_retired) {
                 group.follow(membership);
             }
         }
+    }
+
+    /// Returns the slot of the port on which clients and balancers already reach a broker group, unless settings fix that port.
+    fn served_slot(&self, broker: &str, membership: &Membership) -> Option<u16> {
+        let is_fixed = self.nodes.values().any(|node| node.fixed_ports.contains_key(broker));
+        let mut addresses =
+            membership.seats.values().filter(|_| !is_fixed).filter_map(|seat| seat.client.as_ref());
+        addresses
+            .find_map(|address| self.free_slot_with_port(broker, address.rsplit_once(':')?.1.parse().ok()?))
     }
 
     /// Reports the broker groups that have fewer replicas than they should.

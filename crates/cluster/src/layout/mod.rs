@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `record` | the stored layout: nodes, broker groups, and the running change |
 //! | `membership` | the members of one broker group, as its leader reports them |
+//! | `succession` | tells the broker groups apart that have had one name |
 //! | `balance` | chooses the nodes of replicas and of leaders |
 //! | `job` | the steps that move topics and messages |
 //! | `plan` | turns an operator's intention into steps |
@@ -15,6 +16,7 @@ mod membership;
 mod plan;
 mod progress;
 mod record;
+mod succession;
 #[cfg(test)]
 mod tests;
 
@@ -25,3 +27,4 @@ pub(crate) use plan::{ClusterState, no_leader};
 pub use plan::{Intention, is_plain_name};
 pub(crate) use progress::{Action, Memory};
 pub use record::{GroupRecord, Layout, NodeRecord, PORT_STRIDE, VIP_PORT_DISTANCE};
+pub use succession::DataOwner;

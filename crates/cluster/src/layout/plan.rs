@@ -7,6 +7,7 @@ use raftmq_api::text::{counted, quoted};
 use raftmq_api::tr;
 use raftmq_api::tr_all;
 use raftmq_api::{Problem, ProblemKind, StepState};
+use raftmq_broker::state::FEATURE_LEVEL;
 
 use super::balance::{Balance, Replicas};
 use super::job::Job;
@@ -110,6 +111,9 @@ impl ClusterState {
             }
             Intention::AddBroker { broker, replicas, port } => {
                 planner.add_broker(broker, *replicas, *port, now_ms)?;
+                let first = self.memberships.get(&self.layout.first_group);
+                let is_upgrading = first.is_some_and(|first| first.feature_level < FEATURE_LEVEL);
+                notes.extend(is_upgrading.then(|| tr!("layout-note-ends-rollback", broker)));
                 tr_all!("layout-title-add-broker", broker)
             }
             Intention::RetireBroker(broker) => {
@@ -260,8 +264,8 @@ impl Planner<'_> {
                 ))
             })?;
         }
-        let earlier = self.layout.groups.get(broker).map_or(0, |retired| retired.generation);
-        let group = GroupRecord { generation: now_ms.max(earlier + 1), slot, ..GroupRecord::default() };
+        let new = self.layout.groups.get(broker).map(GroupRecord::successor).unwrap_or_default();
+        let group = GroupRecord { generation: now_ms.max(new.generation).max(1), slot, ..new };
         self.layout.groups.insert(broker.to_owned(), group);
         Ok(())
     }

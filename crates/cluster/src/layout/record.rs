@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftmq_api::StepState;
 use raftmq_api::language::Translated;
 use raftmq_api::tr;
+use raftmq_raft::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::job::Job;
@@ -101,6 +102,9 @@ pub struct GroupRecord {
     pub keeps_data: bool,
     /// The Raft group's id. A restore or a recovery changes that id.
     pub id: String,
+    /// The ids of the retired broker groups that had this name before.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) predecessors: BTreeSet<String>,
     pub(crate) voter_count: usize,
     /// The number of voters before a restore or a recovery, until the broker group has as many again. Otherwise 0.
     pub(crate) former_voter_count: usize,
@@ -116,6 +120,7 @@ impl GroupRecord {
             is_retired: self.is_retired,
             keeps_data: self.keeps_data,
             id: self.id,
+            predecessors: self.predecessors,
             voter_count: self.voter_count,
             former_voter_count: self.former_voter_count,
             ..Self::default()
@@ -123,8 +128,8 @@ impl GroupRecord {
     }
 
     pub(super) fn retire(&mut self) {
-        *self =
-            Self { generation: self.generation, id: self.id.clone(), is_retired: true, ..Self::default() };
+        let Self { generation, id, predecessors, .. } = std::mem::take(self);
+        *self = Self { generation, id, predecessors, is_retired: true, ..Self::default() };
     }
 }
 
@@ -266,6 +271,15 @@ impl Layout {
         let expected =
             self.live_groups().filter(|(_, group)| !group.nodes.is_empty() && group.founders.is_empty());
         expected.map(|(name, _)| name)
+    }
+
+    /// Returns the broker groups that may have queues of a topic. After a restore, they include those that have not answered yet.
+    pub(crate) fn groups_with_topics(&self) -> BTreeSet<String> {
+        let is_copy = self.first_group_id.parse().is_ok_and(GroupId::is_copy);
+        let silent = self
+            .live_groups()
+            .filter(|(_, group)| !is_copy && group.nodes.is_empty() && !group.id.is_empty());
+        self.expected_groups().chain(silent.map(|(name, _)| name)).cloned().collect()
     }
 
     /// Returns the other broker groups that have their initial definitions.

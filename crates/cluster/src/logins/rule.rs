@@ -230,4 +230,42 @@ mod tests {
         );
         assert_eq!(edits, [put(&table, "bob", UserUpdate { is_super: Some(true), ..secret("second") })]);
     }
+
+    #[test]
+    fn repeated_change_by_mqadmin_narrows_an_absent_broker_group_and_never_widens_it() {
+        use raftmq_access::{Actions, AddressPattern, ResourcePattern, Rule, UserField};
+        let edits = |topics: &str, actions: &str, addresses: &str| {
+            let rule = |name| {
+                Rule::allowing(
+                    ResourcePattern::parse(name).unwrap(),
+                    Actions::parse(actions.split(',')).unwrap(),
+                )
+            };
+            let bob = users("bob", 1).user("bob").unwrap().as_ref().clone();
+            let bob = Editor::with_rules(bob, topics.split(' ').map(rule).collect());
+            vec![
+                Edit::PutUser(bob),
+                Edit::SetTrustedAddresses(AddressPattern::parse_list(addresses).unwrap()),
+            ]
+        };
+        let table = |edits: &[Edit]| {
+            let mut users = Directory::default();
+            users.apply(DirectoryChange { base_version: 0, now_ms: 1, edits: edits.to_vec() });
+            users
+        };
+        let caught_up = |repeated: &[Edit], absent: &[Edit]| {
+            let reach = Reach::OwnAndUnregistered(["b".to_owned()].into());
+            let change = UserChange { reach, named: Named::Fields([UserField::AllRules].into(), Vec::new()) };
+            let set = set_of(change.records("a", 9, &table(repeated), repeated));
+            View::new(&set, "b").edits(
+                &table(absent),
+                &[raftmq_broker::state::SubjectKind::User.named("bob")].into(),
+                &key(),
+            )
+        };
+        let narrow = edits("Topic:T", "Sub", "10.0.0.1");
+        let wide = edits("Topic:T Topic:U", "Pub,Sub", "10.0.0.1,10.0.0.2");
+        assert_eq!(caught_up(&narrow, &wide), narrow);
+        assert_eq!(caught_up(&wide, &narrow), []);
+    }
 }

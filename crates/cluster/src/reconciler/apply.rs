@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_api::{ChangeGroup, ChangeTopic, Problem, ProblemKind, Request};
+use raftmq_api::{ChangeGroup, ChangeTopic, CreateGroup, Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
 use raftmq_broker::state::{Record, RecordCommand, Scope, Subject, SubjectKind};
 use serde_json::Value;
@@ -98,6 +98,9 @@ impl Applier {
             }
             let mut records = Vec::from_iter(records);
             records.retain(|record| !is_undone_by_restore(member, record));
+            if let Some(first) = records.first() {
+                end_deleted_lane(member, first).await?;
+            }
             if let Some(first) = records.first()
                 && !is_spared(member, first).await?
             {
@@ -105,6 +108,10 @@ impl Applier {
                 match &result {
                     Err(problem) if is_temporary(problem) => return Err(problem.clone()),
                     _ if is_valid(&result) => {}
+                    // An ended lane can be deleted once it has handed its messages back.
+                    _ if is_deletion(first) && later_lane(member, first).is_some() => {
+                        waiting.insert(id.1.clone());
+                    }
                     // A deletion of another subject may be what frees the disk.
                     _ if member.replica().group().check_disk_space().is_err() => {
                         waiting.insert(id.1.clone());
@@ -212,9 +219,50 @@ async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
         return Ok(false);
     }
     let deleted_ms = value_of(record).as_i64().unwrap_or(0);
+    if member.state().groups.get(&record.subject.name).is_some_and(|group| group.lane().is_some())
+        && later_lane(member, record).is_some()
+    {
+        return Ok(running_lane_base(member, &record.subject).is_some());
+    }
     Ok(is_restored_since(member, deleted_ms)
-        || overrides_of(member, &record.subject).iter().any(|own| **own > *record)
+        || is_overridden(member, record)
         || member.is_in_use(record.subject.clone(), deleted_ms).await?)
+}
+
+fn running_lane_base(member: &Member, subject: &Subject) -> Option<String> {
+    let group = member.state().groups.get(&subject.name).filter(|_| subject.kind == SubjectKind::Group)?;
+    group.lane().filter(|lane| !lane.has_ended).map(|lane| lane.base.to_owned())
+}
+
+/// The deletion of a lane has replaced the record of its end, which is due even if the lane's data is spared. An ended lane
+/// cannot start again, so one that was created anew since goes on instead.
+async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Problem> {
+    let base = running_lane_base(member, &record.subject).filter(|_| is_deletion(record));
+    if base.is_none()
+        || later_lane(member, record).is_some_and(|new| new.lane_of == base)
+        || is_overridden(member, record)
+    {
+        return Ok(());
+    }
+    let end = ChangeGroup { group: record.subject.name.clone(), end_lane: true, ..ChangeGroup::default() };
+    // After any other refusal, the deletion reports the running lane.
+    member.act(end.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)
+}
+
+fn is_overridden(member: &Member, record: &Record) -> bool {
+    overrides_of(member, &record.subject).iter().any(|own| **own > *record)
+}
+
+/// Returns the creation of a lane that has taken the name of a deleted consumer group.
+fn later_lane(member: &Member, deletion: &Record) -> Option<CreateGroup> {
+    let mut records = member.records(|set| View::new(set, member.name()).of(&deletion.subject));
+    let version =
+        records.iter().find(|later| later.field == CREATION && later.version > deletion.version)?.version;
+    records.retain(|record| record.version == version);
+    match request_for(&records, |_| false)? {
+        Request::CreateGroup(new) if new.lane_of.is_some() => Some(new),
+        _ => None,
+    }
 }
 
 fn overrides_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {
@@ -226,19 +274,12 @@ fn overrides_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {
 /// Applies a change that its writer has accepted.
 async fn apply(member: &Member, records: &[Arc<Record>]) -> Result<Value, Problem> {
     let first = &records[0];
-    let name = &first.subject.name;
-    let is_running_lane = || {
-        member.state().groups.get(name).is_some_and(|group| group.lane().is_some() && !group.is_ended_lane())
-    };
-    // The deletion of a lane has replaced the record of its end.
-    if first.is_whole() && first.subject.kind == SubjectKind::Group && is_running_lane() {
-        let end = ChangeGroup { group: name.clone(), end_lane: true, ..ChangeGroup::default() };
-        member.act(end.into(), Reach::Own).await?;
-    }
     let result = make_change(member, records).await;
+    let is_late = member.recorder().now_ms() > first.version.cast_signed().saturating_add(LATE_MS);
+    let succeeds_lane = running_lane_base(member, &first.subject).is_some();
     let was_created_automatically = first.field == CREATION
         && result.as_ref().is_err_and(|problem| problem.kind == ProblemKind::Exists)
-        && member.recorder().now_ms() > first.version.cast_signed().saturating_add(LATE_MS)
+        && (is_late || succeeds_lane)
         && !is_restored_since(member, first.version.cast_signed())
         && overrides_of(member, &first.subject).is_empty();
     match request_for(records, |_| false)
@@ -292,6 +333,8 @@ fn as_change(member: &Member, creation: Request) -> Option<Request> {
                 max_retries: new.max_retries,
                 orderly: new.orderly,
                 priority_factor: new.priority_factor,
+                lane_rule: new.lane_rule,
+                lane_idle_time: new.lane_idle_time,
                 attributes: new.attributes,
                 ..ChangeGroup::default()
             }

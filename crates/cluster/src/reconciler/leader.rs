@@ -49,6 +49,8 @@ struct Peer {
     merged: Cursor,
     /// `None` until all records of the peer's leader have been merged once.
     applied_version: Option<u64>,
+    /// The time at which that has last happened.
+    heard_at: Option<Instant>,
 }
 
 pub(crate) struct Reconciler<'a> {
@@ -81,13 +83,20 @@ impl Reconciler<'_> {
             && (member.restored_ms().is_none() || member.is_copy());
         let searches = memory.searched_at.lock().is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL);
         if is_alone && !searches {
+            member.replica().set_reconciled(true);
             return self.apply_pending().await;
         }
         let peers = Peers::find(brokers).await;
         let version = member.records(RecordSet::highest_version);
+        let began = Instant::now();
         self.merge_all(&peers, searches).await?;
         self.report_service(&peers).await?;
         let applied = self.apply_pending().await;
+        let first_group = &peers.cluster_groups.first_group;
+        let has_heard = memory.peers.lock().get(first_group).is_some_and(|peer| peer.heard_at >= Some(began));
+        member.replica().set_reconciled(
+            applied.is_ok() && (has_heard || first_group == member.name() || member.is_copy()),
+        );
         self.note_merges(&peers).await?;
         if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
             member.set_behind(self.behind(&peers.cluster_groups, version));
@@ -140,6 +149,7 @@ impl Reconciler<'_> {
             let peer = known.entry(name.to_owned()).or_default();
             peer.merged = page.next;
             if !page.has_more {
+                peer.heard_at = page.is_of_leader.then(Instant::now).or(peer.heard_at);
                 peer.applied_version =
                     page.is_of_leader.then_some(page.applied_version).or(peer.applied_version);
                 return;

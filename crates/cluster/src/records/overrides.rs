@@ -1,18 +1,21 @@
 //! Records the changes that an operator or a tool has made on one broker group. An older change for the whole cluster that arrives
 //! later then leaves them alone, and the broker group gets them back after a restore.
 
+use std::sync::Arc;
+
 use raftmq_api::{
     ChangeGroup, ChangeTopic, CreateGroup, CreateTopic, Request, RequestMode, SetRequestMode, TopicPermission,
 };
 use raftmq_broker::metadata::{
     AttributeChanges, GroupChange, PermissionChange, RequestModeChange, TopicChange,
 };
-use raftmq_broker::state::{Scope, Subject, SubjectKind, perm};
+use raftmq_broker::state::{Record, Scope, Subject, SubjectKind, perm};
 use serde_json::Value;
 
-use super::definitions::{FURTHER_CREATION, Values};
+use super::definitions::{FURTHER_CREATION, Values, request_for};
 use super::recorder::Recorder;
 use super::roster;
+use super::view::View;
 
 fn attribute_texts(changes: &AttributeChanges) -> Vec<String> {
     let text = |(signed, value): (&String, &String)| match signed.strip_prefix('+') {
@@ -20,6 +23,31 @@ fn attribute_texts(changes: &AttributeChanges) -> Vec<String> {
         None => Some(format!("{}=", signed.strip_prefix('-')?)),
     };
     changes.signed().iter().filter_map(text).collect()
+}
+
+fn request_of(change: &TopicChange) -> Request {
+    let permission = change.permission.map(|permission| {
+        let bits = match permission {
+            PermissionChange::All(bits) => bits.cast_unsigned(),
+            PermissionChange::ReadWrite(bits) => bits,
+        };
+        match bits & perm::READ_WRITE {
+            0 => TopicPermission::None,
+            perm::READ => TopicPermission::Read,
+            perm::WRITE => TopicPermission::Write,
+            _ => TopicPermission::Both,
+        }
+    });
+    let request = ChangeTopic {
+        topic: change.name.clone(),
+        read_queues: change.read_queues.map(i32::cast_unsigned),
+        write_queues: change.write_queues.map(i32::cast_unsigned),
+        permission,
+        ordered: change.is_ordered,
+        attributes: attribute_texts(&change.attributes),
+        broker: None,
+    };
+    request.into()
 }
 
 impl Recorder<'_> {
@@ -41,29 +69,39 @@ impl Recorder<'_> {
     }
 
     pub async fn note_topic(&self, change: &TopicChange) {
-        let permission = change.permission.map(|permission| {
-            let bits = match permission {
-                PermissionChange::All(bits) => bits.cast_unsigned(),
-                PermissionChange::ReadWrite(bits) => bits,
-            };
-            match bits & perm::READ_WRITE {
-                0 => TopicPermission::None,
-                perm::READ => TopicPermission::Read,
-                perm::WRITE => TopicPermission::Write,
-                _ => TopicPermission::Both,
-            }
-        });
-        let request = ChangeTopic {
-            topic: change.name.clone(),
-            read_queues: change.read_queues.map(i32::cast_unsigned),
-            write_queues: change.write_queues.map(i32::cast_unsigned),
-            permission,
-            ordered: change.is_ordered,
-            attributes: attribute_texts(&change.attributes),
-            broker: None,
-        };
         let creation = CreateTopic { topic: change.name.clone(), ..CreateTopic::default() };
-        self.note_put(creation.into(), request.into()).await;
+        self.note_put(creation.into(), request_of(change)).await;
+    }
+
+    /// Returns another broker group in service on which an operator has placed a topic for ordered messages.
+    pub fn holder_of_ordered_topic(&self, topic: &str) -> Option<String> {
+        let is_ordered = |record: &Arc<Record>| {
+            let has_type = |attributes: &[String]| {
+                attributes.iter().any(|text| text.eq_ignore_ascii_case("message.type=FIFO"))
+            };
+            match request_for(std::slice::from_ref(record), |_| false) {
+                Some(Request::CreateTopic(new)) => new.ordered || has_type(&new.attributes),
+                Some(Request::ChangeTopic(change)) => {
+                    change.ordered == Some(true) || has_type(&change.attributes)
+                }
+                _ => false,
+            }
+        };
+        let subject = SubjectKind::Topic.named(topic);
+        self.read(|set| {
+            roster::names(set).into_iter().find(|name| {
+                let records = View::new(set, name).of(&subject);
+                name != self.broker
+                    && roster::is_in_service(set, name) == Some(true)
+                    && records.iter().rev().take_while(|record| !record.is_whole()).any(is_ordered)
+            })
+        })
+    }
+
+    /// Notes the queues that a change of the layout has given a topic. Without them, a restore would move its keys back.
+    pub async fn note_queues(&self, changes: &[TopicChange]) {
+        self.note_overrides(changes.iter().filter_map(|change| Values::of(&request_of(change), 0)).collect())
+            .await;
     }
 
     pub async fn note_group(&self, change: &GroupChange) {

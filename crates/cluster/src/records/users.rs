@@ -8,6 +8,9 @@ use raftmq_broker::state::{Record, Scope, Subject, SubjectKind};
 use super::encoding::{decode, encode};
 use super::view::View;
 
+/// A list of trusted addresses in this field removes all others, and adds none.
+const AT_MOST: &str = "at most";
+
 /// The broker groups for which a change of users is meant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reach {
@@ -46,26 +49,36 @@ impl UserChange {
         users: &Directory,
         edits: &[Edit],
     ) -> Vec<Record> {
+        let scope = match &self.reach {
+            Reach::Cluster(names) => Scope::among(names),
+            _ => Scope::Only(broker.to_owned()),
+        };
+        let absent = match &self.reach {
+            Reach::OwnAndUnregistered(others) if !others.is_empty() => Some(Scope::among(others)),
+            _ => None,
+        };
         let mut records = Vec::new();
-        let mut add = |subject: Subject, field: String, value: Vec<u8>, revokes: bool| {
-            let scope = match &self.reach {
-                Reach::Cluster(names) => Scope::among(names),
-                _ => Scope::Only(broker.to_owned()),
-            };
-            let record = Record { version, subject, field, scope, value };
-            if revokes
-                && let Reach::OwnAndUnregistered(others) = &self.reach
-                && !others.is_empty()
-            {
-                records.push(Record { scope: Scope::among(others), ..record.clone() });
-            }
-            records.push(record);
+        let mut add = |scope: Option<&Scope>, subject: Subject, field: String, value: Vec<u8>| {
+            records.extend(scope.map(|scope| Record {
+                version,
+                subject,
+                field,
+                scope: scope.clone(),
+                value,
+            }));
         };
         for edit in edits {
             let (name, parts) = match edit {
                 Edit::SetTrustedAddresses(new) => {
                     let revokes = users.trusted_addresses().iter().any(|old| !new.contains(old));
-                    add(SubjectKind::TrustedAddresses.named(""), String::new(), encode(new), revokes);
+                    let subject = SubjectKind::TrustedAddresses.named("");
+                    add(
+                        absent.as_ref(),
+                        subject.clone(),
+                        if revokes { "" } else { AT_MOST }.to_owned(),
+                        encode(new),
+                    );
+                    add(Some(&scope), subject, String::new(), encode(new));
                     continue;
                 }
                 Edit::DeleteUser(name) => (name, vec![UserPart::Whole(None)]),
@@ -78,13 +91,15 @@ impl UserChange {
                 },
             };
             for part in parts {
-                let revokes = part.revokes(users.user(name).map(AsRef::as_ref));
-                add(SubjectKind::User.named(name), part.name(), encode(&part), revokes);
+                if let Some(part) = part.as_revocation(users.user(name).map(AsRef::as_ref)) {
+                    add(absent.as_ref(), SubjectKind::User.named(name), part.name(), encode(&part));
+                }
+                add(Some(&scope), SubjectKind::User.named(name), part.name(), encode(&part));
             }
         }
         // This record is stored last, so that nobody has it without the users that stay.
         if matches!(self.named, Named::AllUsers) {
-            add(SubjectKind::AllUsers.named(""), String::new(), encode(&UserPart::Whole(None)), true);
+            add(Some(&scope), SubjectKind::AllUsers.named(""), String::new(), encode(&UserPart::Whole(None)));
         }
         records
     }
@@ -103,10 +118,16 @@ impl View<'_> {
         user
     }
 
-    fn desired_addresses(&self) -> Option<Vec<AddressPattern>> {
-        self.of(&SubjectKind::TrustedAddresses.named(""))
-            .last()
-            .map(|record| decode(&record.value).unwrap_or_default())
+    fn desired_addresses(&self, users: &Directory) -> Vec<AddressPattern> {
+        let mut addresses = users.trusted_addresses().to_vec();
+        for record in self.of(&SubjectKind::TrustedAddresses.named("")) {
+            let listed: Vec<_> = decode(&record.value).unwrap_or_default();
+            match record.field == AT_MOST {
+                true => addresses.retain(|address| listed.contains(address)),
+                false => addresses = listed,
+            }
+        }
+        addresses
     }
 
     /// Returns the edits that make these subjects equal to their records. [`SubjectKind::AllUsers`] stands for all of them.
@@ -121,16 +142,16 @@ impl View<'_> {
             Some(user) => (!users.has_equal(&user, key)).then_some(Edit::PutUser(user)),
             None => Some(Edit::DeleteUser(name.clone())),
         });
-        let addresses = self.desired_addresses().map(Edit::SetTrustedAddresses);
+        let addresses = [Edit::SetTrustedAddresses(self.desired_addresses(users))];
         edits.chain(addresses).filter(|edit| users.is_changed_by(edit)).collect()
     }
 
     /// Returns the users and the trusted addresses that no record contradicts.
     pub(crate) fn confirmed(&self, users: &Directory, key: &AclKey) -> Directory {
-        let addresses = self.desired_addresses();
+        let addresses = self.desired_addresses(users);
         users.filtered(
             |user| self.desired_user(users, &user.name).is_some_and(|desired| users.has_equal(&desired, key)),
-            |address| addresses.as_ref().is_none_or(|desired| desired.contains(address)),
+            |address| addresses.contains(address),
         )
     }
 }

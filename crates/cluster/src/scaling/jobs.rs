@@ -245,6 +245,7 @@ fn consumption_by(laggard: &Laggard, broker: &str) -> Translated {
         Laggard::StoppedBroadcaster { group, client_id } => {
             tr_all!("layout-wait-stopped-broadcaster", consumer = quoted(client_id), group, broker)
         }
+        Laggard::Hidden { group, topic } => tr_all!("layout-wait-hidden-backlog", group, topic, broker),
         Laggard::Unknown => tr_all!("layout-wait-broadcaster-registration", broker),
     }
 }

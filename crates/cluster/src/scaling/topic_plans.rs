@@ -42,7 +42,7 @@ impl FirstGroup<'_> {
         request: &Request,
         id: u64,
     ) -> Result<TopicPlan, Problem> {
-        let brokers: BTreeSet<_> = cluster_state.layout.expected_groups().cloned().collect();
+        let brokers = cluster_state.layout.groups_with_topics();
         let reshape = |aim, keeps_order| Reshape { id, aim, brokers: brokers.clone(), keeps_order };
         let known = |name: &String| match brokers.contains(name) {
             true => Ok(name.clone()),
@@ -136,11 +136,15 @@ impl FirstGroup<'_> {
         let mut plan = TopicPlan::default();
         if shapes.changes(&reshape) {
             plan.notes.push(order_note(&shapes, &reshape, cluster_state.layout.route_seconds()));
+            let moves_lite_topics = !is_resize && shapes.0.values().any(|shape| shape.topic.is_parent());
+            plan.notes.extend(moves_lite_topics.then(|| tr!("layout-note-order-lite-topics")));
             plan.notes.extend(short_wait_note(cluster_state.layout.route_seconds()));
             plan.jobs = reshape.jobs(adds_queues, cluster_state.layout.route_seconds());
         }
         if !trimmed.is_empty() {
             plan.notes.push(tr!("layout-note-removed-queues"));
+            let is_unread = trimmed.iter().any(|broker| shapes.0[broker].readers.is_empty());
+            plan.notes.extend(is_unread.then(|| tr!("layout-note-removed-unread", topic)));
             plan.notes.push(broadcasters_note());
             plan.jobs.push(Job::Trim { topic: topic.to_owned(), brokers: trimmed });
         }
@@ -201,9 +205,11 @@ impl FirstGroup<'_> {
         }
         plan.notes.extend(has_light_queues.then(|| tr!("layout-note-light-queues")));
         plan.notes.extend(has_lite_topics.then(|| tr!("layout-note-lite-topics")));
+        plan.notes.extend(has_lite_topics.then(|| tr!("layout-note-order-lite-topics")));
         plan.notes.push(broadcasters_note());
         if let Some(
             Laggard::Group(group)
+            | Laggard::Hidden { group, .. }
             | Laggard::Broadcaster { group, .. }
             | Laggard::StoppedBroadcaster { group, .. },
         ) = laggard

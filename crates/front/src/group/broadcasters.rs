@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use raftmq_broker::BroadcastReader;
 use raftmq_broker::state::Topic;
+use raftmq_remoting::Command;
 use raftmq_remoting::body::{MessageQueue, RunningQueues};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::fastjson;
@@ -69,14 +70,37 @@ async fn check(
     }
     let call = client.connection.call(running_info_request(&name.group, &client.id), ANSWER_TIME);
     let Ok(Ok(answer)) = timeout_at(deadline, call).await else { return (name, false) };
-    let running = (answer.code == response::SUCCESS).then(|| fastjson::parse::<RunningQueues>(&answer.body));
-    let queues = running.and_then(Result::ok).unwrap_or_default().mq_table;
-    if queues.is_empty() {
-        return (name, unseen.is_empty());
+    let is_unseen =
+        |queue: &MessageQueue| unseen.contains(&(queue.topic.clone(), queue.queue_id.cast_unsigned()));
+    (name, has_finished(&answer, is_closed, is_unseen).unwrap_or(unseen.is_empty()))
+}
+
+/// Returns `None` if the answer lists no queues.
+fn has_finished(
+    answer: &Command,
+    is_closed: impl Fn(&MessageQueue) -> bool,
+    is_unseen: impl Fn(&MessageQueue) -> bool,
+) -> Option<bool> {
+    let body = Some(&answer.body).filter(|_| answer.code == response::SUCCESS)?;
+    // Go's client cannot encode its report for some seconds after a statistic has begun.
+    if body.is_empty() {
+        return Some(false);
     }
+    let queues =
+        Some(fastjson::parse::<RunningQueues>(body).ok()?.mq_table).filter(|queues| !queues.is_empty())?;
     let mut held = queues.into_iter().filter(|(queue, info)| is_closed(queue) && !info.droped);
-    let has_finished = held.all(|(queue, info)| {
-        info.cached_msg_count == 0 && !unseen.contains(&(queue.topic, queue.queue_id.cast_unsigned()))
-    });
-    (name, has_finished)
+    Some(held.all(|(queue, info)| info.cached_msg_count == 0 && !is_unseen(&queue)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_report_does_not_count_as_finished() {
+        for (body, expected) in [("", Some(false)), ("{}", None)] {
+            let answer = Command::request(response::SUCCESS, Default::default()).with_body(body);
+            assert_eq!(has_finished(&answer, |_| true, |_| false), expected);
+        }
+    }
 }

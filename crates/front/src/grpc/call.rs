@@ -4,14 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use raftmq_access::Principal;
 use raftmq_broker::Error;
 use raftmq_broker::consume::pop::AnswerReport;
 use raftmq_broker::queue::filter::Filter;
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_grpc::pb::{self, Code};
-use raftmq_grpc::{Metadata, ProtoDuration, ProtoMessage, duration_from, records};
+use raftmq_grpc::{Metadata, ProtoDuration, ProtoMessage, duration_from};
 use raftmq_message::RecordView;
 use raftmq_store::LogSlice;
 use tokio::time::Instant;
@@ -29,6 +28,7 @@ use crate::network::shares::Holder;
 
 /// The Node.js client names this as its language.
 pub(super) const NODE_LANGUAGE: &str = "HTTP";
+pub(super) const RUST_LANGUAGE: &str = "RUST";
 
 /// The encoded responses of a call. Only receives and pulls have more than one.
 pub(super) type Answer = Vec<Piece>;
@@ -79,6 +79,10 @@ impl Call {
             Origin::Client(connection) => Some(connection),
             Origin::Member(_) => None,
         }
+    }
+
+    pub(super) fn is_from_go(&self) -> bool {
+        matches!(&*self.metadata.language, "GO" | "GOLANG")
     }
 
     /// Returns the time for which the client still waits.
@@ -178,10 +182,5 @@ impl Call {
             ));
         }
         Ok(queue)
-    }
-
-    /// Returns the message that a consumer of `topic` gets for a record within `stored`.
-    pub(super) fn message_of(&self, stored: &Bytes, record: &RecordView<'_>, topic: &str) -> pb::Message {
-        records::message_of(stored, record, topic, &self.context.body_digests.md5_of(record))
     }
 }

@@ -17,10 +17,12 @@ use raftmq_remoting::Command;
 use raftmq_world::hash::hash_of;
 
 use super::call::Call;
+use super::call::RUST_LANGUAGE;
 use super::failure::Failure;
 use super::lite::check_consumer;
 use crate::group::group_context::GroupContext;
 use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups};
+use crate::limits::GRPC_ANSWER_TIME;
 use crate::limits::{
     CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
     HEARTBEAT_GROUPS_MAX,
@@ -102,7 +104,7 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
             if receive.auto_renew {
                 let id = attempt_number(receive.attempt_id.as_deref())
                     .unwrap_or_else(|| context.process.world.random.number() as u32);
-                let (open, report) = OpenReceive::begin(client, request, id);
+                let (open, report) = OpenReceive::begin(call, client, request, id);
                 call.answers = report;
                 return Ok(Some(open));
             }
@@ -275,9 +277,14 @@ pub(super) struct OpenReceive {
 }
 
 impl OpenReceive {
-    fn begin(client: Arc<GrpcClient>, request: &Request, id: u32) -> (Self, AnswerReport) {
+    fn begin(call: &Call, client: Arc<GrpcClient>, request: &Request, id: u32) -> (Self, AnswerReport) {
         let assignment = hash_of((request.topic(), request.queue().map(|queue| queue.id)));
-        let report = client.state.lock().receives.begin(assignment, id);
+        let forgets_ids =
+            call.is_from_go() || [RUST_LANGUAGE, "DOTNET"].contains(&call.metadata.language.as_str());
+        let timeout = call.metadata.timeout().filter(|_| forgets_ids);
+        // The client's clock has started before the call arrived.
+        let doubted_at = timeout.map(|timeout| call.began + timeout.saturating_sub(GRPC_ANSWER_TIME / 2));
+        let report = client.state.lock().receives.begin(assignment, id, doubted_at);
         (Self { client, assignment, id }, report)
     }
 

@@ -10,6 +10,7 @@
 //! | `execution` | one call on a member of this node |
 //! | `input` | limits on the requests that are arriving |
 //! | `output` | the body of a response |
+//! | `plain_bodies` | decompression for the clients that need it |
 //! | `health` | gRPC's health checks |
 //! | `methods` | table of all methods, with their rights and handlers |
 //! | `authorization` | checks who makes a call, and whether it may |
@@ -44,6 +45,7 @@ mod lite_relay;
 mod methods;
 pub(crate) mod opening;
 mod output;
+mod plain_bodies;
 mod producing;
 mod proxy_limits;
 mod pulling;

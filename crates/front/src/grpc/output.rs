@@ -39,7 +39,8 @@ pub(super) fn message_response(
         encode_varint(len as u64, out);
     };
     let len = message.encoded_len();
-    let body = (!is_copy && message.body.len() >= BULK_BYTES_MIN).then(|| std::mem::take(&mut message.body));
+    let is_in_log = !is_copy && std::ptr::eq(&*message.body, record.body());
+    let body = (is_in_log && message.body.len() >= BULK_BYTES_MIN).then(|| std::mem::take(&mut message.body));
     let mut head = Vec::with_capacity(FIELD_START_BYTES_MAX + len - body.as_ref().map_or(0, Bytes::len));
     start_field(MESSAGE_FIELD, len, &mut head);
     message.encode_raw(&mut head);

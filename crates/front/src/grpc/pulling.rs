@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::call::{Call, CallResult, answer, answer_ok};
 use super::failure::Failure;
 use super::output::message_response;
+use super::plain_bodies::PlainBodies;
 use crate::group::waiting_reads::pull_within_share;
 use crate::network::pieces::Piece;
 use crate::network::shares::{Budget, Claim};
@@ -112,6 +113,7 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
         bytes => call.context.stats.count_get(result.messages, bytes),
     }
     call.prepare_delivery(&result.records).await;
+    let bodies = PlainBodies::of(call, &Vec::from_iter(&result.records)).await;
     let encode = |content| Piece::from(pb::PullMessageResponse { content: Some(content) }.encode_to_vec());
     let mut responses = vec![encode(Content::Status(status))];
     for slice in result.records {
@@ -119,7 +121,7 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
         let stored = Bytes::from(slice);
         let records = RecordIter::new(&stored).flatten();
         responses.extend(records.map(|record| {
-            message_response(call.message_of(&stored, &record, topic), &stored, &record, is_copy)
+            message_response(bodies.message_of(call, &stored, &record, topic), &stored, &record, is_copy)
         }));
     }
     responses.push(encode(Content::NextOffset(result.next_offset)));

@@ -15,10 +15,12 @@ use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{ProtoDuration, ProtoMessage, ReceiptHandle, duration_from, name_of, timestamp_of};
 use raftmq_message::RecordIter;
 
-use super::call::{Answer, Call, CallResult, answer, answer_ok};
+use super::call::{Answer, Call, CallResult, NODE_LANGUAGE, answer, answer_ok};
 use super::failure::Failure;
 use super::output::message_response;
+use super::plain_bodies::PlainBodies;
 use super::proxy_limits;
+use super::telemetry::delay_meant_by_node_client;
 use crate::group::waiting_reads::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
 use crate::network::pieces::Piece;
@@ -44,6 +46,12 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
     }
     let group = call.consumer_group(name_of(&request.group), topic).await?;
     let is_lite = group.lite().is_some();
+    let max_messages = match request.auto_renew {
+        // Go's push consumer goes on with the rest of an answer while a failed message waits for its retry.
+        true if call.is_from_go() && (group.consume_message_orderly || is_lite) => 1,
+        true => max_messages,
+        false => max_messages.min(POP_MESSAGES_MAX),
+    };
     let receive = Receive {
         group: group.name.clone(),
         topic: topic.to_owned(),
@@ -52,7 +60,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
         is_lite,
         filter: call.filter(&request.filter_expression)?,
         denied: DeniedTopics::default(),
-        max_messages: if request.auto_renew { max_messages } else { max_messages.min(POP_MESSAGES_MAX) },
+        max_messages,
         invisible,
         wait: call.poll_time(request.long_polling_timeout),
         start: StartAt::Last { memory_bytes: context.process.world.memory_bytes },
@@ -78,7 +86,9 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
             for batch in &popped.batches {
                 call.prepare_delivery(&batch.records).await;
             }
-            responses_with(call, topic, popped)
+            let slices: Vec<_> = popped.batches.iter().flat_map(|batch| &batch.records).collect();
+            let bodies = PlainBodies::of(call, &slices).await;
+            responses_with(call, topic, popped, &bodies)
         }
         None => {
             context.stats.count_missed_get();
@@ -93,7 +103,12 @@ fn encode(content: Content) -> Piece {
     pb::ReceiveMessageResponse { content: Some(content) }.encode_to_vec().into()
 }
 
-fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: Popped) -> Answer {
+fn responses_with(
+    call: &Call,
+    topic: &str,
+    Popped { popped_ms, batches, .. }: Popped,
+    bodies: &PlainBodies,
+) -> Answer {
     let mut responses = vec![encode(Content::Status(pb::Status::ok()))];
     let broker_name = &call.context.config.broker_name;
     for batch in batches {
@@ -105,7 +120,7 @@ fn responses_with(call: &Call, topic: &str, Popped { popped_ms, batches, .. }: P
             let is_copy = slice.is_copy();
             let stored = Bytes::from(slice);
             for (record, (offset, earlier)) in RecordIter::new(&stored).flatten().zip(&mut leased) {
-                let mut message = call.message_of(&stored, &record, topic);
+                let mut message = bodies.message_of(call, &stored, &record, topic);
                 let system = message.system_properties.get_or_insert_default();
                 system.receipt_handle =
                     Some(ReceiptHandle { is_retry, queue_id, offset, popped_ms, broker_name }.to_string());
@@ -205,8 +220,16 @@ pub(super) async fn change_invisible_time(
     request: &pb::ChangeInvisibleDurationRequest,
 ) -> CallResult {
     let (queue, receipt) = receipt_of(call, &request.group, &request.topic, &request.receipt_handle)?;
-    let invisible = invisible_time(call, request.invisible_duration, Duration::ZERO)?;
+    let mut invisible = invisible_time(call, request.invisible_duration, Duration::ZERO)?;
     let is_attempt = !request.suspend();
+    let state = &call.context.state;
+    if is_attempt
+        && call.metadata.language == NODE_LANGUAGE
+        && state.pops.terms_of(&queue, receipt).is_some_and(|terms| terms.ends_with_owner)
+        && let Some(group) = state.groups.get(&queue.group)
+    {
+        invisible = delay_meant_by_node_client(&group, invisible).min(INVISIBLE_TIME_MAX);
+    }
     require_in_flight(
         call.context
             .broker

@@ -77,7 +77,7 @@ async fn create_missing_topic(call: &Call, name: &str) {
             producer_group: "",
         };
         // After a failure, the answer says that the topic is missing.
-        let _ = context.change_topics(context.broker.topics().create_topic_for_send(topic)).await;
+        let _ = context.create_topic_for_send(topic).await;
     }
 }
 

@@ -19,7 +19,7 @@ use raftmq_message::child::LITE_NAME_LEN_MAX;
 use tokio::sync::mpsc;
 
 use super::authorization::Caller;
-use super::call::{Call, NODE_LANGUAGE};
+use super::call::{Call, NODE_LANGUAGE, RUST_LANGUAGE};
 use super::clients::{self, add_produced_topic, check_group, client_of, consume_type_of, subscribe};
 use super::failure::Failure;
 use super::lite::check_consumer;
@@ -40,8 +40,6 @@ const RETRY_DELAYS: [i64; 18] =
 const PYTHON_LANGUAGE: &str = "PYTHON";
 /// Any exponential policy that grows has reached its longest delay after this many retries.
 const EXPONENTIAL_STEPS_MAX: usize = 64;
-/// After a stream has ended with an error, the Rust client logs that error in an endless loop. So its streams end without one.
-const RUST_LANGUAGE: &str = "RUST";
 
 /// The encoded commands in one direction of a stream.
 pub(super) type Commands = BoxStream<'static, Result<Bytes, RpcStatus>>;
@@ -61,6 +59,7 @@ pub(super) fn start(call: Call, caller: Caller, input: Commands) -> Commands {
     raftmq_world::spawn(async move {
         let ended = telemetry.run(input).await;
         telemetry.detach();
+        // After a stream has ended with an error, the Rust client logs that error in an endless loop.
         if let Err(status) = ended
             && telemetry.call.metadata.language != RUST_LANGUAGE
         {
@@ -265,6 +264,13 @@ impl Backoff {
         policy.is_exponential.then(|| stored.unwrap_or(EXPONENTIAL_RETRIES))
     }
 
+    fn of_node_client(group: &SubscriptionGroup) -> Self {
+        Self::of_group(group).unwrap_or_else(|| {
+            let delays_ms = delays_ms_of(group);
+            Self { initial_ms: delays_ms[0], max_ms: delays_ms[delays_ms.len() - 1], multiplier: 2 }
+        })
+    }
+
     fn strategy(self) -> Strategy {
         let initial = Some(duration_of_ms(self.initial_ms));
         let max = Some(duration_of_ms(self.max_ms));
@@ -283,14 +289,25 @@ impl Backoff {
     }
 }
 
+fn delays_ms_of(group: &SubscriptionGroup) -> Vec<i64> {
+    let customized = || group.retry_policy.customized.clone().filter(|delays| !delays.is_empty());
+    let listed = Backoff::of_group(group).map(Backoff::delays_ms).or_else(customized);
+    listed.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into())
+}
+
+/// Returns the delay of a retry that Node.js's push consumer means. Release 1.0.8 takes the seconds of its policy for
+/// milliseconds, and its version does not tell it from a corrected one. So a delay that the policy has stays as it is.
+pub(super) fn delay_meant_by_node_client(group: &SubscriptionGroup, asked: Duration) -> Duration {
+    let policy = Backoff::of_node_client(group);
+    let misread = Backoff { initial_ms: policy.initial_ms / 1000, max_ms: policy.max_ms / 1000, ..policy };
+    let has = |backoff: Backoff| backoff.delays_ms().contains(&(asked.as_millis() as i64));
+    if has(misread) && !has(policy) { asked * 1000 } else { asked }
+}
+
 /// Returns a group's policy in a form that the client of this language reads.
 fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::RetryPolicy {
-    let policy = &group.retry_policy;
     let growth = Backoff::of_group(group);
-    let listed = growth
-        .map(Backoff::delays_ms)
-        .or_else(|| policy.customized.clone().filter(|delays| !delays.is_empty()));
-    let delays_ms = listed.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into());
+    let delays_ms = delays_ms_of(group);
     let list_rounded_to = |unit_ms: i64| {
         let rounded = delays_ms.iter().map(|ms| ms.saturating_add(unit_ms - 1) / unit_ms * unit_ms);
         Strategy::CustomizedBackoff(pb::CustomizedBackoff { next: rounded.map(duration_of_ms).collect() })
@@ -299,10 +316,7 @@ fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::RetryPolicy
         (PYTHON_LANGUAGE, _) => list_rounded_to(1000),
         (_, Some(growth)) => growth.strategy(),
         // This client ignores a policy with a list of delays, and would then make only one attempt.
-        (NODE_LANGUAGE, None) => {
-            Backoff { initial_ms: delays_ms[0], max_ms: delays_ms[delays_ms.len() - 1], multiplier: 2 }
-                .strategy()
-        }
+        (NODE_LANGUAGE, None) => Backoff::of_node_client(group).strategy(),
         (_, None) => list_rounded_to(1),
     };
     pb::RetryPolicy { max_attempts: group.retry_max_times.max(0).saturating_add(1), strategy: Some(strategy) }

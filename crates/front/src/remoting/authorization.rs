@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use raftmq_access::{AccessControl, Actions, Denial, Need, Principal};
+use raftmq_access::{AccessControl, Action, Actions, Denial, Need, Principal};
 use raftmq_broker::queue::light_queues::named_light_queues;
 use raftmq_broker::queue::retry_queues::{GroupTopic, popped_topic, require_topic};
 use raftmq_broker::state::State;
@@ -132,6 +132,14 @@ impl Authorization<'_> {
                 let reader = groups.next().unwrap_or_default();
                 require(Need::group(&reader, actions))?;
                 groups.try_for_each(|group| require(Need::group(&group, actions)))?;
+                // The destination of a copy gets the retries of the source.
+                let reading = Actions::of(&[Action::Sub, Action::Get]);
+                if command.code == request::CLONE_GROUP_OFFSET
+                    && let Some((source, destination)) = ext.get("srcGroup").zip(ext.get("destGroup"))
+                    && require(Need::group(&destination, reading)).is_ok()
+                {
+                    require(Need::group(&source, reading))?;
+                }
                 if resource == ProtectedResource::GroupAndTopic {
                     let lists = ["topic", "topicList"].map(|field| ext.get(field).unwrap_or_default());
                     let topics = [&*lists[0]].into_iter().chain(lists[1].split(';'));

@@ -241,6 +241,9 @@ pub struct GroupSummary {
     /// The time of the newest dead letter, unless it was resent.
     pub last_dead_letter_ms: Option<i64>,
     pub is_enabled: bool,
+    /// The topics in which it has unconsumed messages in removed queues. The lag leaves these out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shrunk_topics: Vec<String>,
     /// True if the consumers broadcast. They keep their offsets themselves, so the lag is unknown and counts as 0.
     pub is_broadcasting: bool,
     /// True if the consumers have different subscriptions.

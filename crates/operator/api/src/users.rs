@@ -143,7 +143,9 @@ pub struct DeleteUser {
 }
 
 /// A user's role in the HTTP API and the web UI.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema, ValueEnum,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum UserRole {
     /// No access to the HTTP API and the web UI

@@ -385,6 +385,11 @@ impl Execution<'_> {
             return self.change().await;
         };
         let mut done = Execution { request: &spread.into(), ..*self }.change().await?;
+        if let Err(problem) =
+            Box::pin(spread::add_readers(self.fan_out, &creation.topic, &done.brokers)).await
+        {
+            self.fan_out.warn(tr!("answer-readers-not-added", problem = problem.to_string()));
+        }
         done.message += &format!(" {}", spread_warning());
         Ok(done)
     }
@@ -392,7 +397,7 @@ impl Execution<'_> {
     /// Refuses the list of a light queue unless the caller may read all topics. A filter and the end of a page would
     /// tell about a message, even if the page leaves that message out.
     async fn check_light_queue_reader(&self, name: &str, caller: &Caller) -> Result<(), Problem> {
-        if !is_light_queue(name) || caller.may_read("") {
+        if !is_light_queue(name) || caller.may_read_all() {
             return Ok(());
         }
         let parts =
@@ -410,7 +415,8 @@ impl Execution<'_> {
         let size = page_size(search.limit)?;
         // Messages that the caller may not read must not take the places of the others.
         let has_many_topics = search.topic.as_deref().is_none_or(is_light_queue);
-        let limit = if has_many_topics && !caller.may_read("") { Some(PAGE_ITEMS_MAX) } else { search.limit };
+        let limit =
+            if has_many_topics && !caller.may_read_all() { Some(PAGE_ITEMS_MAX) } else { search.limit };
         let parts =
             self.fan_out.execute::<Found>(None, Call::of(SearchMessages { limit, ..search.clone() })).await?;
         let is_complete = parts.iter().all(|(_, part)| part.is_complete);

@@ -1,6 +1,5 @@
 //! Says in words what needs attention, and what to do about it.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -270,20 +269,28 @@ pub(crate) fn needs_attention(group: &GroupSummary, now_ms: i64) -> bool {
     group.lag_ms >= LAG_MS_MIN
         || group.has_conflicts
         || group.is_paused
+        || !group.shrunk_topics.is_empty()
         || !group.unordered_topics.is_empty()
         || has_new_dead_letter(group, now_ms)
 }
 
 /// Returns the consumer groups that the overview names, the most urgent first.
 pub(crate) fn most_urgent(mut groups: Vec<GroupSummary>) -> Vec<GroupSummary> {
-    groups.sort_by_key(|group| (group.consumers == 0, Reverse(group.lag_ms)));
+    groups.sort_by_key(|group| match group.consumers {
+        _ if group.lag_ms < LAG_MS_MIN => (2, 0),
+        // The oldest lags without a consumer are those of abandoned groups.
+        0 => (1, group.lag_ms),
+        _ => (0, u64::MAX - group.lag_ms),
+    });
     groups.truncate(OVERVIEW_GROUPS_MAX);
     groups
 }
 
 /// Returns true if a consumer group lags, and only its details tell why.
 pub(crate) fn needs_diagnosis(group: &GroupSummary) -> bool {
-    group.lag_ms >= LAG_MS_MIN && !group.is_oldest_in_lane && is_consuming(group)
+    group.lag_ms >= LAG_MS_MIN
+        && (!group.is_oldest_in_lane || group.lag > group.lane_lag)
+        && is_consuming(group)
 }
 
 /// Returns the findings of the overview about a consumer group. `details` are `None` if they are not needed, or were late.
@@ -404,6 +411,10 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
         ));
     }
     found.extend(of_subscriptions(group, now_ms));
+    found.extend(group.shrunk_topics.iter().map(|topic| {
+        let text = tr!("finding-topic-shrunk", group = group.name, topic);
+        Finding::new(FindingName::TopicUnreadable, Warning, text, tr!("finding-topic-shrunk-remedy"))
+    }));
     if has_new_dead_letter(group, now_ms) {
         let remedy = tr!("finding-dead-letters-remedy", name);
         let resent = group.resent_dead_letters.unwrap_or(0);
@@ -532,6 +543,10 @@ fn is_dropped(group: &Group, queue: &QueueProgress) -> bool {
 fn of_dropped_topics(group: &Group) -> Vec<Finding> {
     let dropped: BTreeSet<_> =
         group.queues.iter().filter(|queue| is_dropped(group, queue)).map(|queue| &queue.topic).collect();
+    let remedy = match group.summary.lane.is_some() || group.lanes.iter().any(|lane| !lane.has_ended) {
+        true => tr!("finding-topic-unsubscribed-lane-remedy"),
+        false => tr!("finding-topic-unsubscribed-remedy"),
+    };
     dropped
         .into_iter()
         .map(|topic| {
@@ -539,7 +554,7 @@ fn of_dropped_topics(group: &Group) -> Vec<Finding> {
                 FindingName::TopicUnsubscribed,
                 Info,
                 tr!("finding-topic-unsubscribed", group = group.summary.name, topic),
-                tr!("finding-topic-unsubscribed-remedy"),
+                &remedy,
             )
         })
         .collect()
@@ -622,6 +637,16 @@ fn causes_of_lag(group: &Group) -> Vec<Finding> {
         ));
     }
     let rest = without_explained_lag(group);
+    let reached: BTreeSet<_> = group.clients.iter().flat_map(|client| &client.brokers).collect();
+    let is_unreached = |queue: &&QueueProgress| {
+        queue.lag_ms >= LAG_MS_MIN && !reached.is_empty() && !reached.contains(&queue.broker)
+    };
+    if let Some(queue) =
+        rest.queues.iter().find(is_unreached).filter(|_| found.is_empty() && needs_diagnosis(&rest.summary))
+    {
+        let text = tr!("finding-no-consumers-at-broker", group = group.summary.name, broker = queue.broker);
+        found.push(Finding::new(FindingName::NoConsumers, Warning, text, tr!("finding-no-consumers-remedy")));
+    }
     if needs_diagnosis(&rest.summary) && found.is_empty() {
         found.push(cause_of_lag(&rest));
     }
@@ -629,11 +654,11 @@ fn causes_of_lag(group: &Group) -> Vec<Finding> {
     found
 }
 
-/// Takes out the deferred messages and the dropped topics, as they say nothing about the pace of the consumers.
+/// Takes out the deferred messages, the dropped topics and the lanes, as they say nothing about the pace of the consumers.
 fn without_explained_lag(group: &Group) -> Group {
     let mut rest = group.clone();
     rest.queues.retain(|queue| !is_dropped(group, queue));
-    if rest.summary.deferred > 0 || rest.queues.len() < group.queues.len() {
+    if rest.summary.deferred > 0 || rest.summary.is_oldest_in_lane || rest.queues.len() < group.queues.len() {
         for queue in rest.queues.iter_mut().filter(|queue| queue.deferred > 0) {
             queue.lag -= queue.deferred;
             queue.lag_ms = queue.undeferred_lag_ms.unwrap_or(0);
@@ -999,5 +1024,34 @@ mod tests {
         let reports = [Arc::default()];
         let found = of_brokers(brokers.iter().map(|broker| (broker, &reports[..])));
         assert_eq!(found.iter().map(|finding| &*finding.text).collect::<Vec<_>>(), ["a, b: Node 3 is down."]);
+    }
+
+    #[test]
+    fn broker_group_without_a_consumer_is_named_before_any_message() {
+        let client = raftmq_api::Client { brokers: vec!["b".into()], ..Default::default() };
+        assert!(cause(&[5], |group| group.clients.push(client)).contains("lags on a, to which none"));
+    }
+
+    #[test]
+    fn fresh_outage_outranks_dead_letters_and_abandoned_groups() {
+        let group = |consumers, lag_ms| GroupSummary { consumers, lag_ms, ..Default::default() };
+        let groups =
+            [vec![group(1, 0); 10], vec![group(0, 999 * LAG_MS_MIN); 10], vec![group(0, LAG_MS_MIN)]];
+        assert_eq!(most_urgent(groups.concat())[0].lag_ms, LAG_MS_MIN);
+    }
+
+    #[test]
+    fn older_message_of_a_lane_does_not_hide_the_lag_of_its_base_group() {
+        let with_lane = |group: &mut Group| {
+            group.summary = GroupSummary {
+                lag: group.summary.lag + 1,
+                lane_lag: 1,
+                lag_ms: 900_000,
+                is_oldest_in_lane: true,
+                ..group.summary.clone()
+            };
+        };
+        assert_eq!(first_finding(&[5], with_lane).name, "consumer-lag");
+        assert_eq!(first_finding(&[0], with_lane).name, "");
     }
 }

@@ -17,7 +17,7 @@ use crate::permissions::Caller;
 /// Executes any request, and gives a list by key a page that depends only on the messages that the caller may read.
 pub(crate) async fn execute(admin: &Admin, request: Request, caller: &Caller) -> Result<Value, Problem> {
     // The empty name stands for all topics.
-    let is_restricted = || !caller.may_read("");
+    let is_restricted = || !caller.may_read_all();
     let limit = Some(PAGE_ITEMS_MAX);
     match request {
         Request::ListDelayed(list) if list.key.is_some() && is_restricted() => {

@@ -189,6 +189,8 @@ impl Merge for GroupSummary {
         self.is_paused |= other.is_paused;
         self.rate_limit = self.rate_limit.or(other.rate_limit);
         self.lane = self.lane.take().into_iter().chain(other.lane).max_by_key(|lane| lane.has_ended);
+        let shrunk = self.shrunk_topics.drain(..).chain(other.shrunk_topics);
+        self.shrunk_topics = combined(shrunk, String::clone, |_, _| {});
         let topics = self.unordered_topics.drain(..).chain(other.unordered_topics);
         self.unordered_topics = combined(topics, String::clone, |_, _| {});
     }

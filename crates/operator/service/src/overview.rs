@@ -232,6 +232,9 @@ async fn of_consumer_groups(fan_out: &FanOut<'_>, now_ms: i64) -> Vec<Finding> {
     }
     let groups = parts.into_iter().flatten().flatten().flat_map(|(_, groups)| groups);
     let groups = findings::most_urgent(combined(groups, |group| group.name.clone(), Merge::absorb));
+    if groups.len() == findings::OVERVIEW_GROUPS_MAX {
+        fan_out.warn(tr!("answer-overview-truncated"));
+    }
     let mut diagnoses = Vec::new();
     for group in &groups {
         diagnoses.push(Box::pin(of_consumer_group(fan_out, group, now_ms)));

@@ -72,6 +72,15 @@ fn require_others(
         Request::ResendMessage(resend) if resend.topic != TRANS_CHECK_MAX_TIME_TOPIC => {
             require(Need::topic(&resend.topic, Actions::of(&[Action::Pub])))
         }
+        // The counts in the answer tell what the bodies contain.
+        Request::ResendDeadLetters(resend) if resend.containing.is_some() => {
+            require(Need::topic(&dlq_topic(&resend.group), Actions::of(Permission::READ)))
+        }
+        // The destination gets the retries of the source.
+        Request::CopyOffsets(copy) => {
+            let require_reading = |group: &str| require(Need::group(group, Actions::of(Permission::READ)));
+            require_reading(&copy.group).map_or(Ok(()), |()| require_reading(&copy.source))
+        }
         Request::CreateGroup(new) => {
             group_creation(new).map_or(Ok(()), |change| require_for_group(node, &change, require))
         }
@@ -92,6 +101,21 @@ impl Caller {
     pub(crate) fn may_read(&self, topic: &str) -> bool {
         let need = Need::topic(topic, Actions::of(Permission::READ));
         self.principal.as_ref().is_none_or(|principal| principal.has(need, self.address.ip()))
+    }
+
+    pub(crate) fn may_read_all(&self) -> bool {
+        self.may_read("") && !self.is_denied_some_topic(Permission::READ)
+    }
+
+    /// A rule for all topics says nothing about the denials that are more specific.
+    fn is_denied_some_topic(&self, actions: &[Action]) -> bool {
+        let Some(Principal::User(user)) = &self.principal else { return false };
+        let mut denials =
+            user.rules.as_slice().iter().filter(|rule| !rule.allows && !rule.is_default && !user.is_super);
+        denials.any(|rule| {
+            rule.resource.to_string().starts_with("Topic:")
+                && actions.iter().any(|action| rule.actions.contains(*action))
+        })
     }
 
     /// Checks the right to create a consumer group, for an operation that needs this only if the consumer group is missing.
@@ -133,6 +157,14 @@ impl Caller {
         let named = |name: &str| parameters.get(name).and_then(|value| value.as_str());
         let require = |need: Need<'_>| principal.require(need, self.address.ip());
         require_others(node, request, require)?;
+        if matches!(request, Request::DiscardDeferred(all) if all.topic.is_none())
+            && self.is_denied_some_topic(&[Action::Update])
+        {
+            return Err(Denial::Forbidden {
+                user: principal.name().to_owned(),
+                need: "Update on all topics".to_owned(),
+            });
+        }
         let require_named_topic = |name: &str, actions| {
             let members = node.members().into_iter().filter(|_| is_retry_queue(name));
             let mut servers: Vec<_> = members.filter_map(|member| member.server().ok()).collect();

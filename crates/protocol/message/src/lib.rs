@@ -6,6 +6,7 @@
 //! | [`builder`] | encoder for records |
 //! | [`properties`] | the property list of a message |
 //! | [`batch`] | the body of a batch send |
+//! | [`compression`] | compression of bodies |
 //! | [`id`] | offset message ids and unique keys |
 //! | [`hash`] | Java's string hash, for tags codes and index keys |
 //! | [`timer`] | due time of a delayed message |
@@ -22,6 +23,7 @@
 pub mod batch;
 pub mod builder;
 pub mod child;
+pub mod compression;
 pub mod duration;
 pub mod hash;
 pub mod id;

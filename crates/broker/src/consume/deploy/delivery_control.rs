@@ -223,7 +223,7 @@ impl DeliveryControl {
                 QueueKind::LightQueue
                     if self.replica.group().feature_level() < LIGHT_DEFERRAL_FEATURE_LEVEL =>
                 {
-                    Verdict::Wait
+                    Verdict::Pass
                 }
                 _ => deferral,
             },

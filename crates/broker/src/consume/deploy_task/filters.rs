@@ -102,7 +102,8 @@ pub(super) async fn forget_passed_filters<C: Connection>(
     let Deployment { group, filters, .. } = deployment;
     let topics: BTreeSet<_> = filters.iter().map(|known| known.topic.clone()).collect();
     for topic in topics {
-        if keeps_last && variants.iter().all(|variant| variant.get(&topic).is_none()) {
+        let exists = parts.replica.topic_or_light_queue(&topic).is_ok();
+        if keeps_last && exists && variants.iter().all(|variant| variant.get(&topic).is_none()) {
             continue;
         }
         let end_of = |known: &ContestedFilter| {

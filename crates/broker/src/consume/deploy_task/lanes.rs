@@ -29,6 +29,8 @@ use crate::state::{
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
 const LAST_COMMIT_WAIT: Duration = Duration::from_secs(6);
+/// Its push consumers get this long to finish the messages that they have.
+const LAST_ACK_WAIT: Duration = Duration::from_secs(20);
 /// A lane that has left its lane set can only get a late retry, so a round looks at just this many such lanes.
 const SPENT_LANES_PER_ROUND: usize = 16;
 
@@ -104,6 +106,9 @@ impl LaneKeeper {
             let is_due = used_at.elapsed() >= LAST_COMMIT_WAIT && parts.replica.state().groups.has(lane.base);
             if !is_due {
                 return Ok(false);
+            }
+            if used_at.elapsed() >= LAST_ACK_WAIT {
+                parts.pops.interrupt_push_leases(name).await?;
             }
             // Earlier dead letters are those of a deleted lane with the same name.
             if let Some(dead_letters) = lane_set.and(parts.replica.state().topics.get(&dlq_topic(name))) {

@@ -43,17 +43,18 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     });
                     step.advance();
                 };
-                for group in watch.groups(parts) {
-                    finish(&group, Box::pin(watch.update(parts, &leadership, &group)).await.map(|()| false));
-                }
+                watch.update_all(parts, &leadership, Duration::ZERO, &mut finish).await;
                 for group in drains.groups(watch.draining_groups()) {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
+                // A filter that comes and goes during a long round has to be recorded too.
                 for group in releases.groups(parts.replica) {
                     finish(&group, Box::pin(releases.advance(parts, &mut leadership, &group)).await);
+                    watch.update_all(parts, &leadership, ROUND_INTERVAL, &mut finish).await;
                 }
                 for lane in keeper.lanes(parts.replica) {
                     finish(&lane.name, Box::pin(keeper.advance(parts, &mut leadership, &lane)).await);
+                    watch.update_all(parts, &leadership, ROUND_INTERVAL, &mut finish).await;
                 }
                 parts.groups.unused_lanes.replace(std::mem::take(&mut keeper.unused));
                 for lane_set in parts.replica.state().lanes.all() {
@@ -65,6 +66,7 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                         &lane_set.base,
                         Box::pin(forget_passed_rules(parts, &mut leadership, &lane_set)).await,
                     );
+                    watch.update_all(parts, &leadership, ROUND_INTERVAL, &mut finish).await;
                 }
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));
                 Box::pin(roster.enter_running(&leadership)).await.unwrap_or_else(|error| step.fail(error));

@@ -18,8 +18,8 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::replica::Replica;
 use crate::state::{
-    ContestedFilter, Departure, Deployment, Deployments, FloorCommand, NamedCommand, OffsetCommit,
-    ResetFloors, short_id,
+    ContestedFilter, Departure, Deployment, Deployments, FloorCommand, LIGHT_DEFERRAL_FEATURE_LEVEL,
+    NamedCommand, OffsetCommit, ResetFloors, short_id,
 };
 
 /// A consumer has left once it has been away for this long. Before that, it may only be connecting again.
@@ -37,6 +37,7 @@ pub(super) struct Watch {
     draining: (Option<u64>, Vec<String>),
     /// For each consumer group, the time since which a filter has had no consumer, or a consumer is being drained.
     since: BTreeMap<String, BTreeMap<Waited, Instant>>,
+    updated_at: Instant,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -62,11 +63,11 @@ impl Watch {
     pub(super) fn new(replica: &Replica) -> Self {
         let inherited =
             Inherited::new(replica.state().deployments.all().iter().map(|known| known.group.clone()));
-        Self { inherited, draining: (None, Vec::new()), since: BTreeMap::new() }
+        Self { inherited, draining: (None, Vec::new()), since: BTreeMap::new(), updated_at: Instant::now() }
     }
 
     /// Returns the consumer groups that have an entry in the table, or need one.
-    pub(super) fn groups<C: Connection>(&mut self, parts: &DeployTaskParts<'_, C>) -> BTreeSet<String> {
+    fn groups<C: Connection>(&mut self, parts: &DeployTaskParts<'_, C>) -> BTreeSet<String> {
         let state = parts.replica.state();
         let version = Some(state.groups.version());
         if self.draining.0 != version {
@@ -86,8 +87,23 @@ impl Watch {
         &self.draining.1
     }
 
-    /// Brings the entry of one consumer group up to date.
-    pub(super) async fn update<C: Connection>(
+    /// Brings all entries up to date, unless that was done less than `pause` ago.
+    pub(super) async fn update_all<C: Connection>(
+        &mut self,
+        parts: &DeployTaskParts<'_, C>,
+        leadership: &Leadership,
+        pause: Duration,
+        finish: &mut impl FnMut(&str, Result<bool, Error>),
+    ) {
+        if self.updated_at.elapsed() >= pause {
+            for group in self.groups(parts) {
+                finish(&group, Box::pin(self.update(parts, leadership, &group)).await.map(|()| false));
+            }
+            self.updated_at = Instant::now();
+        }
+    }
+
+    async fn update<C: Connection>(
         &mut self,
         parts: &DeployTaskParts<'_, C>,
         leadership: &Leadership,
@@ -102,6 +118,7 @@ impl Watch {
             |audience: &Audience| !contested_filters(&[], &audience.variants, false).is_empty();
         // Only a stored consumer group can have recorded filters and deferred messages.
         if parts.replica.is_device_group(name)
+            && parts.replica.group().feature_level() >= LIGHT_DEFERRAL_FEATURE_LEVEL
             && !is_broadcasting
             && audience.as_ref().is_some_and(is_contested)
             && let Err(error) = parts.groups.create_group(name).await

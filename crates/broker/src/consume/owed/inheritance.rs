@@ -13,7 +13,7 @@ use super::retries::{Retries, consumed_topic};
 use crate::error::Error;
 use crate::leader::{CopyLock, Leadership};
 use crate::queue::reader::QueueReader;
-use crate::queue::retry_queues::{addressee, is_retry_queue_of};
+use crate::queue::retry_queues::{GroupTopic, addressee, is_retry_queue_of};
 use crate::replica::Replica;
 use crate::state::PopQueue;
 
@@ -52,7 +52,7 @@ impl Retries {
         due.chain(waiting).collect()
     }
 
-    /// Copies the retries from the topics that `is_selected` accepts into the retry queue of `heir`, where they are due at once.
+    /// Copies the retries from the topics that `is_selected` accepts into the retry queues of `heir`, where they are due at once.
     pub(crate) async fn bequeath(
         self: &Arc<Self>,
         leadership: &mut Leadership,
@@ -68,12 +68,16 @@ impl Retries {
         let ends: Vec<_> = owed.iter().map(end_of).collect();
         for (OwedRetries { queue, passed, unread_from }, end) in owed.into_iter().zip(ends) {
             let group = queue.group.clone();
-            let target = retry_topic(heir);
+            let name = heir.to_owned();
             let is_selected = is_selected.clone();
-            let choose = move |_: &Self, replica: &Replica, record: &RecordView<'_>| {
+            let choose = move |retries: &Self, replica: &Replica, record: &RecordView<'_>| {
                 let topic = consumed_topic(replica.state(), &group, record);
                 match is_retry_of(replica, &group, record) && topic.is_some_and(|topic| is_selected(&topic)) {
-                    true => Choice::Copy(target.clone()),
+                    // A pop's retry needs a right to its topic, which only a queue for that topic enforces.
+                    true => Choice::Copy(match GroupTopic::of_retry(record) {
+                        Some(pair) => retries.queue_for(GroupTopic { group: &name, topic: pair.topic }),
+                        None => retry_topic(&name),
+                    }),
                     false => Choice::Keep,
                 }
             };

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use raftmq_archive::cached_only;
 use raftmq_message::RecordIter;
+use raftmq_store::Boundary;
 use raftmq_store::{LogSlice, StoreError};
 use raftmq_world::Mutation;
 use raftmq_world::hash::{HashMap, HashSet};
@@ -549,12 +550,20 @@ impl<'a> SubscriptionPlan<'a> {
         let new: Vec<_> = (0..topic.read_queues.max(source.queue_id + 1)).filter(is_new).collect();
         // A queue that was added to a topic has only messages that the group has not seen.
         let is_topic_new = !source.is_retry && new.len() == topic.read_queues as usize;
+        // A simple consumer asks its topics and broker groups in turn, so its first receive here can come minutes after its start.
+        let age = self.sources.delivery_control.subscriptions.subscription_age(self.group, &topic.name);
+        let subscribed_ms = age.map(|age| replica.group().clock().now_ms() - age.as_millis() as i64);
         let first_offset = |queue_id: u32| {
             let (min, max) = queues.offset_bounds(&topic.name, queue_id);
             let offset = match start {
                 StartAt::Last { memory_bytes } if is_topic_new => {
                     let queue = queues.new_group_queue(&topic.name, queue_id.cast_signed());
-                    initial_offset(queue, memory_bytes).unwrap_or(max.saturating_sub(1).max(min))
+                    initial_offset(queue, memory_bytes).unwrap_or_else(|| {
+                        let since = subscribed_ms.and_then(|ms| {
+                            queues.offset_at_time(&topic.name, queue_id, ms, Boundary::Lower).ok()
+                        });
+                        since.unwrap_or(max).min(max.saturating_sub(1)).max(min)
+                    })
                 }
                 _ => min,
             };

@@ -283,6 +283,20 @@ impl PopService {
         committed_in_time(self.parts.inbox.revise(&evicted.group, limit)).await
     }
 
+    /// Ends the leases of a group's push consumers, which last for hours if a consumer hangs.
+    pub(crate) async fn interrupt_push_leases(&self, group: &str) -> Result<(), Error> {
+        let replica = &self.parts.sources.replica;
+        let is_held = |terms: &LeaseTerms, now_ms| terms.ends_with_owner && !terms.has_ended(now_ms);
+        let now_ms = replica.group().clock().now_ms();
+        let queues = replica.state().pops.of_group(group);
+        if !queues.iter().any(|(.., leases)| leases.leases().any(|lease| is_held(&lease.terms, now_ms))) {
+            return Ok(());
+        }
+        let interrupt: TermsChange =
+            Box::new(move |_, terms, now_ms| is_held(terms, now_ms).then(|| terms.interrupted(now_ms)));
+        committed_in_time(self.parts.inbox.revise(group, interrupt)).await
+    }
+
     /// Acknowledges a message for an operator. Returns false if it is not in flight from that delivery.
     pub async fn acknowledge_as_operator(&self, queue: PopQueue, receipt: Receipt) -> Result<bool, Error> {
         let replica = &self.parts.sources.replica;

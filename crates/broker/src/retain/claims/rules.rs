@@ -15,6 +15,8 @@ pub(crate) struct Rules {
     pub(crate) has_archive: bool,
     /// True if messages may leave the log because of their age now. `delete_when` can forbid that.
     pub(crate) is_deletion_time: bool,
+    /// True if the broker group may have missed a longer retention. Nothing counts as old then.
+    pub(crate) may_be_outdated: bool,
 }
 
 impl Rules {
@@ -24,6 +26,7 @@ impl Rules {
         Some(Self {
             has_archive: replica.archive().is_expected(),
             is_deletion_time: settings.is_deletion_hour(time.now_ms()),
+            may_be_outdated: replica.may_lack_changes(),
             settings,
             time,
         })
@@ -35,6 +38,6 @@ impl Rules {
 
     /// Returns true if less than `age` has passed since the time `then_ms`.
     pub(crate) fn is_younger(&self, then_ms: i64, age: Duration) -> bool {
-        then_ms > self.time.cutoff_ms(age)
+        self.may_be_outdated || then_ms > self.time.cutoff_ms(age)
     }
 }

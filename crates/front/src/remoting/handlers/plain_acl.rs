@@ -2,7 +2,7 @@
 //!
 //! mqadmin sends each change to every member, so a repeated one succeeds without an effect.
 
-use raftmq_access::{AddressPattern, Edit, HIDDEN_SECRET, PlainAccount, PlainPermission};
+use raftmq_access::{AddressPattern, Edit, HIDDEN_SECRET, PlainAccount, PlainPermission, UserField};
 use raftmq_remoting::body::{DataVersion, PlainAccessConfig, PlainAclConfig};
 use raftmq_remoting::{Command, Ext, FieldError, fastjson};
 
@@ -15,7 +15,17 @@ const FILE_NAME: &str = "replicated";
 /// Handles request 50: creates an account, or changes the values that the request has.
 pub(crate) async fn put_account(context: &GroupContext, command: &Command) -> HandlerResult {
     let account = parse_account(&command.ext).map_err(Refusal::invalid_parameter)?;
-    context.change_users(|editor| Ok(vec![account.update(editor)?])).await?;
+    let has_rules = account.topics.is_some()
+        || account.groups.is_some()
+        || account.default_topic.or(account.default_group).is_some();
+    let fields = [
+        Some(UserField::Super),
+        account.secret_key.as_ref().map(|_| UserField::Secret),
+        account.trusted_addresses.as_ref().map(|_| UserField::Addresses),
+        has_rules.then_some(UserField::AllRules),
+    ];
+    let fields = fields.into_iter().flatten().collect();
+    context.change_named_fields(fields, Vec::new(), |editor| Ok(vec![account.update(editor)?])).await?;
     Reply::empty()
 }
 

@@ -88,7 +88,7 @@ pub(crate) async fn create_missing_target(
                 queues: header.default_topic_queue_nums,
                 producer_group: &header.producer_group,
             };
-            context.change_topics(context.broker.topics().create_topic_for_send(named)).await
+            context.create_topic_for_send(named).await
         }
         MissingTarget::Retry(group) => {
             context.change_topics(context.broker.consumer_groups().create_retry_topic(group)).await

@@ -357,3 +357,74 @@ async fn push_consumer_gets_large_answers_only_from_a_deep_backlog() {
     assert_eq!(std::collections::BTreeSet::from_iter(ids(&all)), sent.iter().map(String::as_str).collect());
     fixture.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orderly_go_push_consumer_gets_one_message_at_a_time() {
+    let (f, mut client) = start_with_topic(|group| group.consume_message_orderly = true).await;
+    client.0.metadata.language = "GOLANG".into();
+    for id in ["a", "b"] {
+        client.send(message(id, |_| {})).await;
+    }
+    for id in ["a", "b"] {
+        let messages = client.receive(&push_receive_for(Duration::from_secs(1)), 1).await;
+        assert_eq!(ids(&messages), [id]);
+        assert_eq!(client.acknowledge(handle(&messages[0])).await, Code::Ok);
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_node_push_consumer_waits_for_the_delay_of_its_group() {
+    let (f, mut client) = start_with_topic(|_| {}).await;
+    client.0.metadata.language = "HTTP".into();
+    let (push, simple) = (push_receive_for(Duration::from_secs(1)), receive_for(Duration::from_secs(1)));
+    let rows = [(&push, 256, 256_000), (&push, 256_000, 256_000), (&simple, 7200, 7200)];
+    for (offset, (receive, asked_ms, invisible_ms)) in (0..).zip(rows) {
+        client.send(message(&format!("m{offset}"), |_| {})).await;
+        let messages = client.receive(receive, 1).await;
+        client.change_invisible_time(handle(&messages[0]), Duration::from_millis(asked_ms)).await;
+        assert_eq!(f.state.pops.get("G", "T", 0).unwrap().get(offset).unwrap().invisible_ms, invisible_ms);
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn zlib_body_is_decompressed_for_the_clients_that_cannot_read_it() {
+    let (f, mut client) = start_with_topic(|_| {}).await;
+    let text = bytes::Bytes::from(b"parcel ".repeat(50_000));
+    let compressed = raftmq_message::compression::compress(&text).unwrap();
+    for (language, body, encoding) in
+        [("HTTP", &text, pb::Encoding::Identity), ("GOLANG", &compressed, pb::Encoding::Gzip)]
+    {
+        let sent = message(language, |system| system.set_body_encoding(pb::Encoding::Gzip));
+        client.send(pb::Message { body: compressed.clone(), ..sent }).await;
+        client.0.metadata.language = language.into();
+        let received = client.receive_one().await;
+        assert!(received.body == *body && system(&received).body_encoding() == encoding, "{language}");
+        assert_eq!(
+            system(&received).body_digest.as_ref().unwrap().checksum,
+            format!("{:X}", md5::compute(body))
+        );
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_gets_the_messages_of_an_ended_lane_whose_consumer_hangs() {
+    use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
+    let (f, client) = start_with_topic(|_| {}).await;
+    let change_lane = async |attributes: &[(&str, &str)]| {
+        let mut change = raftmq_broker::metadata::GroupChange::new("L");
+        attributes.iter().for_each(|(name, value)| change.attributes.set(name, value));
+        f.broker.context.broker.consumer_groups().change_group(&change).await.unwrap();
+    };
+    change_lane(&[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await;
+    client.send(message("held", |_| {})).await;
+    let canary = GrpcClient::connect(&f.broker, "canary").await;
+    let receive = push_receive_for(Duration::from_secs(1));
+    canary.receive(&pb::ReceiveMessageRequest { group: named("L"), ..receive.clone() }, 1).await;
+    change_lane(&[(LANE_ENDED, "true")]).await;
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    assert_eq!(ids(&client.receive(&receive, 1).await), ["held"]);
+    f.stop().await;
+}

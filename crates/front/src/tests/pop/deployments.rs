@@ -284,7 +284,8 @@ async fn copy_of_offsets_includes_the_retries_that_wait_are_due_or_are_in_flight
             .await
             .unwrap();
     }
-    assert_eq!(bodies_in("%RETRY%copy"), [&b"in flight"[..], b"due", b"waiting"]);
+    assert_eq!(bodies_in("%RETRY%copy_T"), [&b"in flight"[..], b"due"]);
+    assert_eq!(bodies_in("%RETRY%copy"), [b"waiting"]);
     assert_eq!([lag(&f, "copy"), lag(&f, "other"), lag(&f, "G")], [3, 0, 2]);
     f.stop().await;
 }
@@ -476,5 +477,24 @@ async fn end_of_a_queue_is_unwanted_once_it_is_pulled_and_its_last_matching_mess
     assert_eq!(unwanted(), 2);
     consumer.commit("T", 0).await;
     assert_eq!(unwanted(), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_pop_in_an_old_topic_gets_all_that_has_arrived_since_the_subscription() {
+    let (f, mut client) = start_with(&["expired"]).await;
+    let broker = &f.broker.context.broker;
+    let topic = raftmq_broker::state::Topic::clone(&f.state.topics.get("T").unwrap());
+    let mut expiring = topic.clone();
+    expiring.attributes.insert(raftmq_broker::state::RETENTION_MS.into(), "1000".into());
+    store_topic(broker, expiring).await.unwrap();
+    broker.retention().request_scan().unwrap();
+    f.wait_until(|f| f.group.store().queue("T", 0).is_some_and(|queue| queue.min_offset() == 1)).await;
+    store_topic(broker, topic).await.unwrap();
+    let _subscriber = Puller::join(&f, "G", "simple", &[("T", "*")]).await;
+    let subscribed_ms = f.group.clock().now_ms();
+    f.wait_until(|f| f.group.clock().now_ms() > subscribed_ms + 50).await;
+    client.store(&["a", "b", "c"]).await;
+    assert_eq!(bodies(&client.pop(PopHeader { init_mode: 1, ..pop_of(32) }).await), ["a", "b", "c"]);
     f.stop().await;
 }

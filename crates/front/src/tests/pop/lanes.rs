@@ -498,3 +498,12 @@ async fn deletion_removes_a_retry_topic_that_was_never_read() {
     assert!(!f.state.topics.has("%RETRY%H"));
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_to_the_end_includes_a_lane_that_has_not_begun_the_topic() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    producer.store(&["skipped"]).await;
+    assert_eq!(f.broker.context.broker.resets().lanes_to_reset("G", "T", true), ["L"]);
+    f.stop().await;
+}

@@ -24,6 +24,16 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
         _ => problem,
     })?;
     let parts = show(&new.group).await.unwrap_or_default();
+    // The ended lane would stay there, and its base group would get the messages of the new one.
+    if let Some((broker, _)) =
+        parts.iter().find(|(_, part)| part.summary.lane.as_ref().is_some_and(|lane| lane.has_ended))
+    {
+        return Err(ProblemKind::Exists.with(tr!(
+            "answer-lane-name-ended",
+            group = quoted(&new.group),
+            broker
+        )));
+    }
     match parts.is_empty()
         || parts.iter().any(|(_, part)| part.summary.lane.as_ref().is_some_and(|lane| lane.base == base))
     {

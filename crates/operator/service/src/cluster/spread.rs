@@ -1,8 +1,11 @@
 //! Spreads a topic: creates it on further broker groups, with the settings that it has on the others.
 
-use raftmq_api::{CreateTopic, GetTopic, Topic, TopicConfig};
-use raftmq_cluster::call::Call;
+use std::collections::BTreeMap;
+
+use raftmq_api::{CreateTopic, GetTopic, Problem, Topic, TopicConfig};
+use raftmq_cluster::call::{AddedQueues, Call, TopicShape};
 use raftmq_cluster::fan_out::FanOut;
+use serde_json::Value;
 
 /// Returns the creation with the settings of the existing topic, or `None` if no broker group has the topic.
 pub(super) async fn with_existing_settings(
@@ -14,6 +17,27 @@ pub(super) async fn with_existing_settings(
     let parts = fan_out.execute::<Topic>(None, query).await.ok()?;
     let mut configs = parts.into_iter().flat_map(|(_, topic)| topic.configs);
     configs.find(|config| !config.is_light_queue).map(|existing| inherit(creation, &existing))
+}
+
+/// Lets the readers of a topic begin it on the broker groups that have just got it. Their lag would otherwise leave these out.
+pub(super) async fn add_readers(
+    fan_out: &FanOut<'_>,
+    topic: &str,
+    brokers: &[String],
+) -> Result<(), Problem> {
+    let parts =
+        fan_out.execute::<BTreeMap<String, TopicShape>>(None, Call::Shapes(vec![topic.to_owned()])).await?;
+    let shapes = parts.into_iter().flat_map(|(_, shapes)| shapes.into_values());
+    let Some(shape) =
+        shapes.filter(|shape| !shape.readers.is_empty()).max_by_key(|shape| shape.readers.len())
+    else {
+        return Ok(());
+    };
+    for broker in brokers {
+        let call = Call::AddQueues(Box::new(AddedQueues { shape: shape.clone(), queues: 1 }));
+        fan_out.execute::<Value>(Some(broker), call).await?;
+    }
+    Ok(())
 }
 
 /// The permission is not inherited, because the existing part may be read-only while it is drained.

@@ -1,19 +1,17 @@
 //! The unconsumed messages of a consumer group in one queue.
 
-use raftmq_broker::clients::MessageModel;
+use std::collections::BTreeSet;
+
 pub(super) use raftmq_broker::consume::owed::Backlog;
 use raftmq_broker::consume::owed::is_bound;
 use raftmq_broker::queue::retry_queues::{GroupTopic, retry_queue_count};
-use raftmq_broker::state::Topic;
+use raftmq_broker::state::{OffsetCommit, Topic};
 
 use super::local::LocalMember;
 
 impl LocalMember {
     pub(super) fn is_broadcasting(&self, group: &str) -> bool {
-        self.broker()
-            .clients()
-            .consume_settings(group)
-            .is_some_and(|settings| settings.model == MessageModel::Broadcasting)
+        self.broker().clients().is_broadcasting(group)
     }
 
     /// Returns the backlog of each queue of a topic, and nothing for a group that keeps its offsets itself
@@ -21,13 +19,31 @@ impl LocalMember {
     pub(super) fn backlogs(&self, group: &str, topic: &Topic) -> Vec<Backlog> {
         let replica = self.broker().replica();
         let reads_children = is_bound(replica, group, &topic.name) || replica.is_light_queue(&topic.name);
-        let has_none = self.is_broadcasting(group) || reads_children;
+        let is_broadcast = self.is_broadcasting(group)
+            && (!self.state().offsets.has_begun(group, &topic.name)
+                || self.broker().clients().subscribed_topics(group).contains(&topic.name));
+        let has_none = is_broadcast || reads_children;
         let queues = if has_none { 0 } else { topic.read_queues };
         // Consumers from before a change of the binding still name the old parent.
         let is_old_parent = topic.is_parent()
             && self.state().groups.get(group).is_some_and(|settings| settings.lite().is_some());
         let backlogs = (0..queues).map(|queue_id| self.backlog(group, &topic.name, queue_id));
         backlogs.filter(|backlog| !is_old_parent || backlog.committed.is_some()).collect()
+    }
+
+    /// Returns the topics in which a group's offset is behind in one of the selected queues.
+    pub(super) fn topics_with_backlog(
+        &self,
+        group: &str,
+        is_selected: impl Fn(&Topic, u32) -> bool,
+    ) -> Vec<String> {
+        let commits = self.state().offsets.of_group(group).into_iter();
+        let behind = commits.filter(|OffsetCommit { topic, queue_id, .. }| {
+            self.state().topics.get(topic).is_some_and(|topic| is_selected(&topic, *queue_id))
+                && self.is_application_topic(topic)
+                && self.backlog(group, topic, *queue_id).lag() > 0
+        });
+        BTreeSet::from_iter(behind.map(|commit| commit.topic)).into_iter().collect()
     }
 
     pub(super) fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {

@@ -35,6 +35,8 @@ const BATCH_BYTES_MAX: usize = 16 << 20;
 const COPIES_MAX: usize = 1024;
 /// A member remembers this many resent dead letters of a consumer group. With more, their number is unknown.
 const COUNTED_RESENDS_MAX: usize = 250_000;
+/// The search for a dead letter that was not resent goes back this far.
+const PASSED_RESENDS_MAX: usize = 1000;
 
 /// The copies of one action, in log entries with their counts.
 #[derive(Default)]
@@ -183,19 +185,19 @@ impl LocalMember {
         queues
     }
 
-    /// Returns the store time of a group's newest dead letter, unless it was resent.
+    /// Returns the store time of a group's newest dead letter that was not resent.
     pub(super) fn last_dead_letter_ms(&self, group: &str) -> Option<i64> {
         let topic = dlq_topic(group);
         let queue = QueueReader::new(self.broker().replica(), &topic, 0);
-        let last = queue.unexpired().end.checked_sub(1)?;
+        // A list of groups must not search for the copy of each dead letter, so it uses the work of `count_resent`.
+        let resends = self.history.lock().resends.get(group).cloned().unwrap_or_default();
+        let is_resent = |offset: &u64| {
+            let unit = optional(|| queue.unit_at(*offset)).ok().flatten();
+            unit.is_some_and(|unit| resends.lock().dead_letters.contains(&unit.physical_offset))
+        };
+        let last = queue.unexpired().rev().take(PASSED_RESENDS_MAX).find(|offset| !is_resent(offset))?;
         if queue.is_archived(last) {
-            // A list of groups must not search the archive for each, so it uses the work of `count_resent`.
-            let unit = optional(|| queue.unit_at(last)).ok().flatten();
-            let resends = self.history.lock().resends.get(group).cloned();
-            let is_resent = unit
-                .zip(resends)
-                .is_some_and(|(unit, resends)| resends.lock().dead_letters.contains(&unit.physical_offset));
-            return queue.reported_ms(last).filter(|_| !is_resent);
+            return queue.reported_ms(last);
         }
         let record = self.record(&topic, 0, last).ok()?;
         let record = RecordView::parse(&record).ok()?;

@@ -24,7 +24,7 @@ use super::lite_topics::LISTED_CHILDREN_MAX;
 use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
 use super::messages::unreadable;
 use crate::attributes::{base_of, group_change, group_creation};
-use crate::findings::{OVERVIEW_GROUPS_MAX, needs_attention};
+use crate::findings::{most_urgent, needs_attention};
 use crate::merge::Listed;
 
 const LISTED_QUEUES_MAX: usize = 2048;
@@ -115,6 +115,7 @@ impl LocalMember {
                 .map_or(0, |topic| self.broker().message_count(&topic)),
             resent_dead_letters: self.count_resent(name, ROW_READS_MAX),
             last_dead_letter_ms: self.last_dead_letter_ms(name),
+            shrunk_topics: self.topics_with_backlog(name, |topic, queue_id| queue_id >= topic.read_queues),
             is_enabled: group.consume_enable,
             is_broadcasting: self.is_broadcasting(name),
             has_conflicts: !broker.clients().subscription_conflicts(name).is_empty(),
@@ -173,11 +174,7 @@ impl LocalMember {
 
     /// Returns those of `groups` that need attention most.
     pub(super) fn most_troubled(&self, groups: &[GroupSummary]) -> Vec<GroupSummary> {
-        let mut troubled: Vec<_> =
-            groups.iter().filter(|group| needs_attention(group, self.now_ms())).cloned().collect();
-        troubled.sort_by_key(|group| (group.consumers == 0, Reverse(group.lag_ms)));
-        troubled.truncate(OVERVIEW_GROUPS_MAX);
-        troubled
+        most_urgent(groups.iter().filter(|group| needs_attention(group, self.now_ms())).cloned().collect())
     }
 
     pub(super) fn troubled_groups(&self) -> Result<Vec<GroupSummary>, Problem> {

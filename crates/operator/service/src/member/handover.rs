@@ -82,8 +82,12 @@ impl LocalMember {
         let oldest = lagging.collect::<Result<Vec<_>, _>>()?.into_iter().max_by_key(|group| group.lag_ms);
         let has_transactions = !transactions.items.is_empty();
         let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
-        let is_nearly_empty =
-            !has_old_lag && !has_transactions && unread.is_none() && unread_light_queue.is_none();
+        let hidden = self.hidden_backlog();
+        let is_nearly_empty = !has_old_lag
+            && hidden.is_none()
+            && !has_transactions
+            && unread.is_none()
+            && unread_light_queue.is_none();
         let unread_lite_topic = unread.filter(|_| oldest.is_none());
         let laggard =
             oldest.map(|group| group.name).or_else(|| Some(unread_lite_topic.as_ref()?.group.clone()));
@@ -93,7 +97,7 @@ impl LocalMember {
         Ok(Remains {
             is_handing_over: self.handover().is_some(),
             is_nearly_empty,
-            laggard: laggard.map(Laggard::Group),
+            laggard: laggard.map(Laggard::Group).or(hidden),
             has_transactions,
             messages: topics.iter().map(|topic| self.broker().message_count(topic)).sum(),
             unread_lite_topic,
@@ -101,6 +105,16 @@ impl LocalMember {
             has_light_queues: has_children(NO_PARENT),
             unread_light_queue,
             given_up_transactions: given_up.map_or(0, |topic| self.broker().message_count(&topic)),
+        })
+    }
+
+    /// Finds a backlog that the lag leaves out, because its queue is not readable or its group has a broadcasting consumer now.
+    fn hidden_backlog(&self) -> Option<Laggard> {
+        self.group_names().into_iter().find_map(|group| {
+            let is_broadcasting = self.is_broadcasting(&group);
+            let is_hidden = |topic: &Topic, queue_id| is_broadcasting || queue_id >= topic.read_queues;
+            let topic = self.topics_with_backlog(&group, is_hidden).pop()?;
+            Some(Laggard::Hidden { group, topic })
         })
     }
 

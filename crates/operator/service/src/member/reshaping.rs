@@ -126,6 +126,7 @@ impl LocalMember {
             .collect();
         let results = join_all(changes.iter().map(|change| self.server.change_topic(change))).await;
         results.into_iter().collect::<Result<(), _>>().map_err(problem_of)?;
+        self.server.recorder().note_queues(&changes).await;
         if changes.is_empty() {
             self.advance_barriers(id, Stage::Switched).await?;
         }
@@ -205,7 +206,9 @@ impl LocalMember {
                 read_queues: Some(count.cast_signed()),
                 ..TopicChange::default()
             };
-            self.server.change_topic(&change).await.map_err(problem_of)
+            self.server.change_topic(&change).await.map_err(problem_of)?;
+            self.server.recorder().note_queues(&[change]).await;
+            Ok::<_, Problem>(())
         };
         if let Some(reader) = self.reader_of_removed_queues(&topic).await? {
             return Ok(Some(reader));

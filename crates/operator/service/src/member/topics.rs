@@ -247,7 +247,8 @@ impl LocalMember {
         }
         let lookup = self.broker().queues();
         let queues = self.existing_topic_or_light_queue(name).map_or(0, |topic| topic.queues());
-        (0..queues).any(|queue| {
+        let stored = self.broker().replica().store().queues_of(name).into_keys();
+        (0..queues).chain(stored.filter(|queue| *queue >= queues)).any(|queue| {
             let (min, max) = lookup.offset_bounds(name, queue);
             min < max
                 && lookup.store_time_at(name, queue, max - 1).is_none_or(|stored_ms| stored_ms > time_ms)

@@ -90,8 +90,11 @@ impl LocalMember {
 
     pub(super) async fn put_user(&self, put: &PutUser, reach: Reach) -> Result<Vec<String>, Problem> {
         let change = UserChange { reach, named: named_by(put) };
+        let before = self.state().users.directory();
         let result = self
-            .change_users(lockout_of(put.force), &change, |editor| Ok(vec![edit_user(put, editor)?]))
+            .change_users(lockout_of(put.force), &change, |editor| {
+                Ok(vec![self.with_checked_role(put, edit_user(put, editor)?)?])
+            })
             .await;
         if matches!(
             (&result, &change.reach),
@@ -99,7 +102,23 @@ impl LocalMember {
         ) {
             self.record_for_others(put, &change).await.map_err(problem_of_change)?;
         }
-        result
+        let remaining = before.user(&put.name).map(|user| remaining_access(put, user)).unwrap_or_default();
+        result.map(|notes| [notes, remaining].concat())
+    }
+
+    /// Refuses to lower a role that a rule for another pattern than `Cluster:*` would keep.
+    fn with_checked_role(&self, put: &PutUser, edit: Edit) -> Result<Edit, EditError> {
+        if let (Some(wanted), Edit::PutUser(user), false) = (put.role, &edit, put.create)
+            && let role = self.describe_user(&at_best_address(user)).role
+            && role > wanted
+        {
+            return Err(EditError::Invalid(format!(
+                "the rules of {} would still give it the role {}: also remove its rules for the cluster or for * with --revoke",
+                user.name,
+                name_of(&role)
+            )));
+        }
+        Ok(edit)
     }
 
     /// Records the change of a user that only other broker groups may have.
@@ -169,6 +188,40 @@ impl LocalMember {
             .take(page_size(list.limit)?)
             .collect())
     }
+}
+
+/// Returns a user with all permissions that it has at some address, and without the denials that it can avoid.
+fn at_best_address(user: &access::User) -> access::User {
+    let counted = user.rules.as_slice().iter().filter(|rule| rule.allows || rule.sources.is_empty());
+    let mut best = access::User { rules: Default::default(), ..user.clone() };
+    best.rules.put(counted.map(|rule| Rule { sources: Vec::new(), ..rule.clone() }).collect());
+    best
+}
+
+/// Explains why a revocation takes less away from the user `before` than it seems to.
+fn remaining_access(put: &PutUser, before: &access::User) -> Vec<String> {
+    let name = &put.name;
+    let rules = before.rules.as_slice();
+    let mut revoked = put.revoke.iter().filter_map(|text| ResourcePattern::parse(text).ok());
+    let unmatched = revoked.find(|resource| rules.iter().all(|rule| rule.resource != *resource));
+    let mut prefixes = put.deny.iter().filter_map(|text| text.split_once('=')?.0.strip_suffix('*'));
+    let narrower = prefixes.find_map(|prefix| {
+        let mut allowed =
+            rules.iter().filter(|rule| rule.allows && !rule.is_default).map(|rule| rule.resource.to_string());
+        allowed.find(|resource| {
+            resource.strip_prefix(prefix).is_some_and(|rest| rest != "*") && !put.revoke.contains(resource)
+        })
+    });
+    let stays_super = put.role.map_or(before.is_super, |role| role == UserRole::Own);
+    let notes = [
+        unmatched.map(|resource| tr!("answer-user-no-such-rule", name, resource = resource.to_string())),
+        narrower.map(|resource| tr!("answer-user-narrower-rule", name, resource)),
+        (stays_super && !(put.deny.is_empty() && put.revoke.is_empty()))
+            .then(|| tr!("answer-user-super", name)),
+        (put.secret.is_some() && !before.trusted_addresses.is_empty())
+            .then(|| tr!("answer-user-trusted", name)),
+    ];
+    notes.into_iter().flatten().collect()
 }
 
 fn named_by(put: &PutUser) -> Named {

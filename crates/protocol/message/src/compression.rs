@@ -6,8 +6,9 @@
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
-use raftmq_message::record::sys_flag;
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+
+use crate::record::sys_flag;
 
 /// A decompressed body may have at most this many bytes. By default brokers accept bodies of up to 4 MiB, and compressed text of
 /// that size expands to about 40 MiB.
@@ -15,18 +16,18 @@ const DECOMPRESSED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Reasons for which a body cannot be decompressed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CompressionError {
+pub enum CompressionError {
     #[error("the compression algorithm {0:#x} is unknown")]
     Unknown(i32),
-    #[error("the decompressed body exceeds {DECOMPRESSED_BYTES_MAX} bytes")]
-    TooLong,
+    #[error("the decompressed body exceeds {0} bytes")]
+    TooLong(usize),
     #[error("the compressed body is corrupt: {0}")]
     Corrupt(#[from] io::Error),
 }
 
 /// Compresses a body with zlib like the Java client, as every consumer supports that. Returns `None` if the result is
 /// not smaller.
-pub(crate) fn compress(body: &[u8]) -> Option<Bytes> {
+pub fn compress(body: &[u8]) -> Option<Bytes> {
     /// The zlib level of the Java client.
     const ZLIB_LEVEL: u32 = 5;
     let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::new(ZLIB_LEVEL));
@@ -37,41 +38,46 @@ pub(crate) fn compress(body: &[u8]) -> Option<Bytes> {
 }
 
 /// Returns the original body. `flags` is the message's sysFlag field, see [`sys_flag`].
-pub(crate) fn decompress(flags: i32, body: &[u8]) -> Result<Bytes, CompressionError> {
-    let content = match flags & sys_flag::COMPRESSION_MASK {
-        0 | sys_flag::COMPRESSION_ZLIB => read_up_to_limit(flate2::read::ZlibDecoder::new(body))?,
-        sys_flag::COMPRESSION_LZ4 => read_up_to_limit(lz4_flex::frame::FrameDecoder::new(body))?,
-        sys_flag::COMPRESSION_ZSTD => decompress_zstd(body)?,
-        unknown => return Err(CompressionError::Unknown(unknown)),
-    };
-    if content.len() > DECOMPRESSED_BYTES_MAX { Err(CompressionError::TooLong) } else { Ok(content.into()) }
+pub fn decompress(flags: i32, body: &[u8]) -> Result<Bytes, CompressionError> {
+    decompress_within(flags, body, DECOMPRESSED_BYTES_MAX)
 }
 
-/// Reads at most one byte more than [`DECOMPRESSED_BYTES_MAX`], so that the caller can detect an oversized body.
-fn read_up_to_limit(decoder: impl Read) -> Result<Vec<u8>, CompressionError> {
+/// Like [`decompress`], with another limit.
+pub fn decompress_within(flags: i32, body: &[u8], bytes_max: usize) -> Result<Bytes, CompressionError> {
+    let content = match flags & sys_flag::COMPRESSION_MASK {
+        0 | sys_flag::COMPRESSION_ZLIB => read_up_to_limit(flate2::read::ZlibDecoder::new(body), bytes_max)?,
+        sys_flag::COMPRESSION_LZ4 => read_up_to_limit(lz4_flex::frame::FrameDecoder::new(body), bytes_max)?,
+        sys_flag::COMPRESSION_ZSTD => decompress_zstd(body, bytes_max)?,
+        unknown => return Err(CompressionError::Unknown(unknown)),
+    };
+    if content.len() > bytes_max { Err(CompressionError::TooLong(bytes_max)) } else { Ok(content.into()) }
+}
+
+/// Reads at most one byte more than `bytes_max`, so that the caller can detect an oversized body.
+fn read_up_to_limit(decoder: impl Read, bytes_max: usize) -> Result<Vec<u8>, CompressionError> {
     let mut content = Vec::new();
-    decoder.take(DECOMPRESSED_BYTES_MAX as u64 + 1).read_to_end(&mut content)?;
+    decoder.take(bytes_max as u64 + 1).read_to_end(&mut content)?;
     Ok(content)
 }
 
-/// Decompresses a Zstandard frame, and stops when the content exceeds [`DECOMPRESSED_BYTES_MAX`]. The library's streaming reader
+/// Decompresses a Zstandard frame, and stops when the content exceeds `bytes_max`. The library's streaming reader
 /// is not used, because it would first allocate the whole window, whose size the frame itself declares.
-fn decompress_zstd(mut body: &[u8]) -> Result<Vec<u8>, CompressionError> {
+fn decompress_zstd(mut body: &[u8], bytes_max: usize) -> Result<Vec<u8>, CompressionError> {
     /// Each step decodes at least this many bytes, unless the frame ends.
     const DECODED_STEP_BYTES_MIN: usize = 1024 * 1024;
     let mut decoder = FrameDecoder::new();
     decoder.init(&mut body).map_err(io::Error::other)?;
     // The size is 0 if the frame does not declare it.
-    if decoder.content_size() > DECOMPRESSED_BYTES_MAX as u64 {
-        return Err(CompressionError::TooLong);
+    if decoder.content_size() > bytes_max as u64 {
+        return Err(CompressionError::TooLong(bytes_max));
     }
-    for _ in 0..=DECOMPRESSED_BYTES_MAX / DECODED_STEP_BYTES_MIN {
+    for _ in 0..=bytes_max / DECODED_STEP_BYTES_MIN {
         let step = BlockDecodingStrategy::UptoBytes(DECODED_STEP_BYTES_MIN);
         if decoder.decode_blocks(&mut body, step).map_err(io::Error::other)? {
             return Ok(decoder.collect().unwrap_or_default());
         }
     }
-    Err(CompressionError::TooLong)
+    Err(CompressionError::TooLong(bytes_max))
 }
 
 #[cfg(test)]
@@ -118,7 +124,7 @@ mod tests {
     fn body_over_the_limit_is_refused() {
         let bomb = compress_with_zlib(&vec![0; DECOMPRESSED_BYTES_MAX + 1]);
         assert!(bomb.len() < 1024 * 1024);
-        assert!(matches!(decompress(sys_flag::COMPRESSED, &bomb), Err(CompressionError::TooLong)));
+        assert!(matches!(decompress(sys_flag::COMPRESSED, &bomb), Err(CompressionError::TooLong(_))));
     }
 
     /// Returns the start of a Zstandard frame with a window of 2 MiB. `0xC0` in `descriptor` means that the content's
@@ -146,7 +152,7 @@ mod tests {
         let oversized_header = [zstd_header(0xC0), (1u64 << 40).to_le_bytes().to_vec()].concat();
         for bomb in [frame, oversized_header] {
             let refused = decompress(sys_flag::COMPRESSION_ZSTD, &bomb);
-            assert!(matches!(refused, Err(CompressionError::TooLong)), "{refused:?}");
+            assert!(matches!(refused, Err(CompressionError::TooLong(_))), "{refused:?}");
         }
     }
 

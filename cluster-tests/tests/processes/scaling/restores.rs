@@ -1,0 +1,153 @@
+//! Restores and outages in a scaled cluster.
+
+use super::*;
+
+/// Returns a cluster whose node 4 has broker-b with one message, and whose backup is from before that.
+fn with_older_backup() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&[4]);
+    for command in [
+        "backup backups",
+        "cluster add-broker broker-b --replicas 1 --port 10931 --yes",
+        "topic create Orders --queues 1 --broker broker-b",
+        "send Orders precious",
+    ] {
+        cluster.succeed(1, command);
+    }
+    cluster
+}
+
+#[test]
+fn broker_group_keeps_its_data_when_its_name_is_taken_after_a_restore() {
+    let mut cluster = with_older_backup();
+    cluster.kill(4);
+    cluster.restore_first_group("");
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    cluster.start(&[4]);
+    wait_until("the warning", || {
+        fs::read_to_string(cluster.folder.path("n4.log")).unwrap().contains("has taken its name")
+    });
+    cluster.kill(4);
+    cluster.start(&[4]);
+    assert_eq!(cluster.data_of(4), ["broker-b".to_owned()].into());
+}
+
+#[test]
+fn rediscovered_broker_group_keeps_its_port() {
+    let mut cluster = with_older_backup();
+    cluster.restore_first_group("");
+    wait_until("the layout", || cluster.run(1, "cluster layout").1.contains("broker-b"));
+    cluster.succeed(1, "cluster add-broker broker-c --replicas 1 --port 10921 --yes");
+    cluster.kill(4);
+    cluster.start(&[4]);
+    TcpStream::connect(cluster.client_address(4, 10_931)).unwrap();
+}
+
+#[test]
+fn resize_after_a_restore_needs_every_broker_group() {
+    let mut cluster = with_older_backup();
+    cluster.succeed(1, "topic create Parcels --queues 1");
+    fs::remove_dir_all(cluster.folder.path("backups")).unwrap();
+    cluster.succeed(1, "backup backups");
+    cluster.kill(4);
+    cluster.restore_first_group("");
+    cluster.succeed(1, "send Parcels first");
+    let (status, text) = cluster.run(1, "topic resize Parcels --queues 2 --yes");
+    assert!(status != 0 && text.contains("broker-b"), "{text}");
+    assert_eq!(cluster.run(1, "status --check").0, 1);
+}
+
+#[test]
+fn restored_broker_group_gets_a_later_resize_and_ends_a_deleted_lane() {
+    let mut cluster = with_older_backup();
+    cluster.succeed(1, "group create ledger");
+    cluster.succeed(1, "group create canary --lane-of ledger --lane-rule 5%");
+    cluster.succeed(1, "backup later");
+    cluster.succeed(1, "group change canary --end-lane --yes");
+    wait_until("the deletion", || cluster.run(1, "group delete canary --yes").0 == 0);
+    cluster.succeed(1, "topic resize Orders --queues 3 --yes");
+    // The first broker group has merged the records of the resize when it has added a further group.
+    cluster.succeed(1, "cluster add-broker broker-c --yes");
+    cluster.kill(4);
+    fs::remove_dir_all(cluster.folder.path("n4/groups/broker-b")).unwrap();
+    cluster.folder.expect("restore later --dir n4/groups/broker-b --id 4 --broker broker-b", 0, "");
+    cluster.start(&[4]);
+    wait_until("the queues", || cluster.json(4, "topic show Orders")["configs"][0]["write_queues"] == 3);
+    assert_eq!(cluster.json(4, "group show canary")["lane"]["has_ended"], true);
+}
+
+#[test]
+fn returning_broker_group_expires_nothing_before_it_knows_the_present_retention() {
+    let mut cluster = with_older_backup();
+    cluster.succeed(1, "topic create Short --queues 1 --attribute retention.ms=1000");
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    cluster.kill(4);
+    cluster.start(&[4]);
+    cluster.succeed(4, "message send Short kept --queue broker-b/0");
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    assert_eq!(cluster.json(4, "topic show Short")["messages"], 1);
+    cluster.start(&FOUNDERS);
+    wait_until("the expiry", || cluster.json(4, "topic show Short")["messages"] == 0);
+}
+
+#[test]
+fn lane_that_was_deleted_and_created_again_runs_on_a_returning_broker_group() {
+    let mut cluster = with_older_backup();
+    cluster.succeed(1, "group create ledger");
+    cluster.succeed(1, "group create canary --lane-of ledger --lane-rule 5%");
+    cluster.kill(4);
+    let lanes = |cluster: &Cluster, node| cluster.json(node, "group show ledger")["lanes"].clone();
+    cluster.run(1, "group change canary --end-lane --yes");
+    wait_until("the deletion", || {
+        cluster.run(1, "group delete canary --yes");
+        !cluster.succeed(1, "group list").contains("canary")
+    });
+    cluster.run(1, "group create canary --lane-of ledger --lane-rule 20%");
+    cluster.start(&[4]);
+    cluster.succeed(1, "group create later");
+    wait_until("broker-b", || {
+        cluster.json(1, "group show later")["brokers"] == json!(["broker-a", "broker-b"])
+    });
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    let lane = &lanes(&cluster, 4)[0];
+    assert!(lane["rule"] == "20%" && lane["has_ended"] == false, "{lane}");
+}
+
+#[test]
+fn copy_of_an_old_directory_stays_away_from_its_cluster() {
+    let mut cluster = with_older_backup();
+    cluster.kill(3);
+    let [raft, admin, name_server] =
+        [PortKind::Raft, PortKind::Admin, PortKind::NameServer].map(|kind| cluster.address(5, kind));
+    cluster.folder.expect(&format!("recover --dir n3 --as-copy --raft {raft}"), 0, "");
+    let mut copy = cluster.folder.command(&format!(
+        "broker --id 3 --dir n3 --listen {} --raft {raft} --admin {admin} --namesrv-listen {name_server} --peers 3={raft} --segment-size 1MiB",
+        cluster.client_address(5, 10_911)
+    ));
+    copy.stderr(std::process::Stdio::null()).process_group(cluster.guard.process_group());
+    cluster.processes.insert(5, copy.spawn().unwrap());
+    cluster.wait_until_ready(5);
+    let state: Value = serde_json::from_str(&cluster.succeed(5, "admin cluster")).unwrap();
+    assert_eq!(state["name_servers"], json!([name_server.to_string()]));
+}
+
+#[test]
+fn fifo_topic_of_a_stopped_broker_group_is_not_created_on_another_one() {
+    let mut cluster = with_older_backup();
+    cluster.succeed(1, "topic create Parcels --type fifo --broker broker-b");
+    cluster.succeed(1, "cluster add-broker broker-c --yes");
+    cluster.kill(4);
+    for (topic, is_refused) in [("Parcels", true), ("New", false)] {
+        let fields = json!({ "a": "shop", "b": topic, "c": "TBW102", "d": "1", "e": "0", "f": "0", "g": "1000", "h": "0" });
+        let mut connection = TcpStream::connect(cluster.client_address(1, 10_911)).unwrap();
+        connection.write_all(&encode_request(request::SEND_MESSAGE_V2, &fields, b"shipped")).unwrap();
+        let mut answer = [0; 1024];
+        let length = connection.read(&mut answer).unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&answer[..length]).contains("is on broker-b"),
+            is_refused,
+            "{topic}"
+        );
+    }
+}

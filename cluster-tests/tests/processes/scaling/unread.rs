@@ -1,0 +1,87 @@
+//! Changes of the layout that meet messages which no consumer reads at that moment.
+
+use super::*;
+
+/// Returns a cluster in which the orderly group `billing` is owed a message in queue 1 of broker-b.
+fn with_backlog() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    for command in [
+        "cluster add-broker broker-b --yes",
+        "topic create Orders --queues 2 --broker broker-b",
+        "group create billing --orderly true",
+        "message send Orders owed --queue broker-b/1",
+        "offset reset billing Orders --to first --yes",
+    ] {
+        cluster.succeed(1, command);
+    }
+    cluster
+}
+
+#[test]
+fn retirement_waits_for_a_backlog_in_removed_queues() {
+    let cluster = with_backlog();
+    cluster.succeed(1, "topic change Orders --read-queues 1 --write-queues 1 --yes");
+    wait_until("the finding", || cluster.run(1, "status").1.contains("queues that were removed from Orders"));
+    cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
+    wait_until("the reason", || {
+        cluster.succeed(1, "cluster layout").contains("offset delete billing Orders")
+    });
+    cluster.succeed(1, "offset delete billing Orders --yes");
+    assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
+}
+
+#[test]
+fn barrier_holds_a_copy_of_its_reader_and_outlasts_an_unreadable_topic() {
+    let cluster = with_backlog();
+    for command in [
+        "topic resize Orders --queues 3 --yes",
+        "group create copy --orderly true",
+        "offset copy billing copy --yes",
+        "topic change Orders --permission write --yes",
+        // The barriers are looked at several times during this change.
+        "cluster add-broker broker-c --yes",
+        "topic change Orders --permission both --yes",
+    ] {
+        cluster.succeed(1, command);
+    }
+    for group in ["billing", "copy"] {
+        assert_eq!(
+            cluster.json(1, &format!("group show {group}"))["held_topics"],
+            json!(["Orders"]),
+            "{group}"
+        );
+    }
+}
+
+#[test]
+fn plan_of_a_shrink_says_that_nobody_reads_the_topic() {
+    let cluster = with_backlog();
+    cluster.succeed(1, "topic create Unread --queues 2");
+    assert!(cluster.succeed(1, "topic resize Unread --queues 1 --yes").contains("with any unread messages"));
+    assert!(
+        !cluster
+            .succeed(1, "topic resize Orders --queues 1 --yes --detach")
+            .contains("with any unread messages")
+    );
+}
+
+#[test]
+fn lag_includes_a_broker_group_on_which_the_topic_was_created_later() {
+    let cluster = with_backlog();
+    cluster.succeed(1, "topic create Orders --broker broker-a --yes");
+    cluster.succeed(1, "message send Orders later --queue broker-a/0");
+    wait_until("the lag", || cluster.json(1, "group show billing")["lag"] == 2);
+}
+
+#[test]
+fn older_dead_letters_are_reported_after_the_newest_one_is_resent() {
+    let cluster = with_backlog();
+    cluster.succeed(1, "message send Orders next --queue broker-b/1");
+    for offset in 0..2 {
+        cluster.succeed(1, &format!("message skip Orders broker-b/1/{offset} --group billing --yes"));
+    }
+    cluster.succeed(1, "dlq resend billing broker-b/0/1 --yes");
+    wait_until("the resend", || cluster.json(1, "group show billing")["resent_dead_letters"] == 1);
+    assert!(cluster.succeed(1, "group show billing").contains("[dead-letters]"));
+}

@@ -1,0 +1,88 @@
+//! [`PlainBodies`]: decompresses the bodies of remoting producers for the gRPC clients that cannot.
+//!
+//! The protocol knows only gzip, but these producers use zlib, LZ4 or Zstandard. A Node.js client that meets one such body fails
+//! the whole answer.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raftmq_grpc::{pb, records};
+use raftmq_message::compression::decompress_within;
+use raftmq_message::record::sys_flag;
+use raftmq_message::{RecordIter, RecordView};
+use raftmq_store::LogSlice;
+
+use super::call::{Call, NODE_LANGUAGE, RUST_LANGUAGE};
+
+/// Further bodies of an answer stay compressed, so that it fits a frame between two members.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// A gRPC producer's gzip has the flag of zlib, and is told from it by these first bytes.
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+struct PlainBody {
+    bytes: Bytes,
+    md5: [u8; 16],
+}
+
+/// The decompressed bodies of one answer, by the physical offsets of their records.
+#[derive(Default)]
+pub(super) struct PlainBodies(BTreeMap<i64, PlainBody>);
+
+impl PlainBodies {
+    pub(super) async fn of(call: &Call, slices: &[&LogSlice]) -> Self {
+        let reads_zlib = match &*call.metadata.language {
+            "JAVA" => return Self::default(),
+            language => ![NODE_LANGUAGE, RUST_LANGUAGE].contains(&language),
+        };
+        let is_unreadable = move |record: &RecordView<'_>| {
+            let flags = record.sys_flag();
+            let is_zlib = [0, sys_flag::COMPRESSION_ZLIB].contains(&(flags & sys_flag::COMPRESSION_MASK));
+            flags & sys_flag::COMPRESSED != 0
+                && !(is_zlib && (reads_zlib || record.body().starts_with(&GZIP_MAGIC)))
+        };
+        let needed = slices
+            .iter()
+            .filter(|slice| RecordIter::new(slice).flatten().any(|record| is_unreadable(&record)));
+        let needed: Vec<LogSlice> = needed.copied().cloned().collect();
+        if needed.is_empty() {
+            return Self::default();
+        }
+        let job = call.context.run_lookup(move |_| {
+            Self::decompress(
+                needed.iter().flat_map(|slice| RecordIter::new(slice).flatten()).filter(is_unreadable),
+            )
+        });
+        Box::pin(call.outlet.account.run_job(job)).await.unwrap_or_default()
+    }
+
+    fn decompress<'a>(records: impl Iterator<Item = RecordView<'a>>) -> Self {
+        let mut bodies = Self::default();
+        let mut bytes_left = ANSWER_BYTES_MAX;
+        for record in records {
+            // A failure may have cost the work for all remaining bytes, so it is charged too.
+            let Ok(bytes) = decompress_within(record.sys_flag(), record.body(), bytes_left) else {
+                bytes_left /= 2;
+                continue;
+            };
+            bytes_left -= bytes.len();
+            bodies.0.insert(record.physical_offset(), PlainBody { md5: md5::compute(&bytes).0, bytes });
+        }
+        bodies
+    }
+
+    /// Returns the message that a consumer of `topic` gets for a record within `stored`.
+    pub(super) fn message_of(
+        &self,
+        call: &Call,
+        stored: &Bytes,
+        record: &RecordView<'_>,
+        topic: &str,
+    ) -> pb::Message {
+        let Some(PlainBody { bytes, md5 }) = self.0.get(&record.physical_offset()) else {
+            return records::message_of(stored, record, topic, &call.context.body_digests.md5_of(record));
+        };
+        let mut message = records::message_of(stored, record, topic, md5);
+        message.system_properties.get_or_insert_default().set_body_encoding(pb::Encoding::Identity);
+        pb::Message { body: bytes.clone(), ..message }
+    }
+}
