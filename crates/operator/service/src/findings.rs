@@ -277,7 +277,7 @@ pub(crate) fn needs_attention(group: &GroupSummary, now_ms: i64) -> bool {
 /// Returns the consumer groups that the overview names, the most urgent first.
 pub(crate) fn most_urgent(mut groups: Vec<GroupSummary>) -> Vec<GroupSummary> {
     groups.sort_by_key(|group| match group.consumers {
-        _ if group.lag_ms < LAG_MS_MIN => (2, 0),
+        _ if group.lag_ms < LAG_MS_MIN && !group.has_conflicts => (2, 0),
         // The oldest lags without a consumer are those of abandoned groups.
         0 => (1, group.lag_ms),
         _ => (0, u64::MAX - group.lag_ms),
