@@ -321,6 +321,15 @@ fn changes() -> Vec<(&'static str, Change)> {
                 readers: vec![("g".into(), RoutePhase::Mixed)],
             }),
         ),
+        (
+            "reader held",
+            change::<Barriers>(BarrierCommand::Hold {
+                id: 1,
+                topic: "t".into(),
+                reader: "g".into(),
+                phase: RoutePhase::Mixed,
+            }),
+        ),
         ("handover ended", change::<Handover>(HandoverCommand::End)),
         ("handover begun", change::<Handover>(HandoverCommand::Begin(1))),
         (
