@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
+use raftmq_raft::Purpose;
 
 use super::Broker;
 use crate::clients::{Connection, SubscriptionLookup};
@@ -12,10 +13,11 @@ use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
 use crate::consume::owed::{ConsumeState, PassReason, consume_state_of, pass_reason_of};
 use crate::error::{Error, FilterError};
+use crate::leader::{Entry, Leadership};
 use crate::queue::filter::Filter;
 use crate::queue::retry_queues::GroupTopic;
 use crate::queue::stale_offsets::GroupPlace;
-use crate::state::{Subscriber, SubscriptionGroup};
+use crate::state::{BarrierCommand, Barriers, Reshaping, Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
 #[derive(Clone, Copy, Debug)]
@@ -178,6 +180,30 @@ impl<C: Connection> Broker<C> {
             None => self.resets().copy_offsets(source, destination, is_selected.clone()).await?,
         }
         self.hold_like(source, destination, is_selected).await
+    }
+
+    /// Makes a consumer group wait at the same barriers as the one whose offsets it gets.
+    async fn hold_like(
+        &self,
+        source: &str,
+        reader: &str,
+        is_selected: impl Fn(&str) -> bool,
+    ) -> Result<(), Error> {
+        if self.replica.group().feature_level() < Barriers::HOLD_FEATURE_LEVEL {
+            return Ok(());
+        }
+        for barrier in self.replica.state().barriers.all() {
+            let Reshaping { id, ref topic, .. } = barrier.reshaping;
+            if let Some(&phase) = barrier.held.get(source).filter(|_| is_selected(topic)) {
+                let hold =
+                    BarrierCommand::Hold { id, topic: topic.clone(), reader: reader.to_owned(), phase };
+                Leadership::current(&self.replica)?
+                    .write(Entry::command::<Barriers>(Purpose::Consumption, &hold)?)
+                    .in_time()
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the sorted names of the consumer groups that have offsets in a topic, subscribe to it, or are bound to it.

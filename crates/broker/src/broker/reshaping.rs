@@ -249,31 +249,6 @@ impl<C: Connection> Broker<C> {
         self.change_barriers(|_| BarrierCommand::Release { id, topic: topic.clone(), readers }).await
     }
 
-    /// Makes a consumer group wait at the same barriers as the one whose offsets it gets.
-    pub(super) async fn hold_like(
-        &self,
-        source: &str,
-        reader: &str,
-        is_selected: impl Fn(&str) -> bool,
-    ) -> Result<(), Error> {
-        if self.replica.group().feature_level() < Barriers::HOLD_FEATURE_LEVEL {
-            return Ok(());
-        }
-        for barrier in self.replica.state().barriers.all() {
-            let Reshaping { id, ref topic, .. } = barrier.reshaping;
-            if let Some(&phase) = barrier.held.get(source).filter(|_| is_selected(topic)) {
-                self.change_barriers(|_| BarrierCommand::Hold {
-                    id,
-                    topic: topic.clone(),
-                    reader: reader.to_owned(),
-                    phase,
-                })
-                .await?;
-            }
-        }
-        Ok(())
-    }
-
     async fn change_barriers(&self, command: impl FnOnce(u64) -> BarrierCommand) -> Result<(), Error> {
         let leadership = Leadership::current(&self.replica)?;
         let command = command(self.replica.store().max_physical_offset());

@@ -10,8 +10,6 @@ use std::time::Duration;
 use raftmq_raft::{FeatureLevel, GroupTime};
 use serde::{Deserialize, Serialize};
 
-use super::Receipt;
-
 /// The feature level of pop consumption, request modes and recalls.
 pub(crate) const POP_FEATURE_LEVEL: FeatureLevel = 6;
 const BLOCK_OFFSETS: u64 = u64::BITS as u64;
@@ -92,6 +90,14 @@ impl LeaseTerms {
     pub(crate) fn interrupted(&self, now_ms: i64) -> Self {
         Self { attempt_id: None, ..self.revised(now_ms, 0) }
     }
+}
+
+/// Names one delivery of a message in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Receipt {
+    pub offset: u64,
+    /// See [`LeaseTerms::popped_ms`].
+    pub popped_ms: i64,
 }
 
 /// Messages of one block with equal terms.

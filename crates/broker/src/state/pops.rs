@@ -18,21 +18,13 @@ use super::by_queue::QueueMap;
 use super::carried::Carried;
 use super::child_offsets::{CHILDREN_FEATURE_LEVEL, is_child};
 use super::group_queue::PopQueue;
-use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases};
+use super::leases::{Lease, LeaseTerms, POP_FEATURE_LEVEL, QueueLeases, Receipt};
 use super::offset_commit::OffsetCommit;
 use super::offsets::Offsets;
 use super::skips::{Jump, ReadingStep, RecordedStep, SkipCause, Span};
 
 /// The feature level of spare names for retry queues, of retry cutoffs, and of commits that end leases.
 pub(crate) const RETRIES_FEATURE_LEVEL: FeatureLevel = 7;
-
-/// Names one delivery of a message in a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Receipt {
-    pub offset: u64,
-    /// See [`LeaseTerms::popped_ms`].
-    pub popped_ms: i64,
-}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PopCommand {

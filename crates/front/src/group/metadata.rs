@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use raftmq_broker::Error;
 use raftmq_broker::metadata::RequestModeChange;
-use raftmq_broker::metadata::TopicToCreate;
 use raftmq_broker::retain::deletion::{GroupDeletion, TopicDeletion};
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_cluster::records::Recorder;
@@ -31,18 +30,6 @@ impl GroupContext {
             self.registration_status.wait_for_topics_version(version).await;
         }
         Ok(outcome)
-    }
-
-    /// Creates a topic automatically, unless its messages could then overtake those on another broker group.
-    pub(crate) async fn create_topic_for_send(&self, topic: TopicToCreate<'_>) -> Result<(), Error> {
-        let holder = self.recorder().holder_of_ordered_topic(topic.name);
-        match holder.filter(|holder| !self.is_retired(holder)) {
-            Some(holder) => Err(Error::ChangeRejected(format!(
-                "the ordered topic {} is on {holder}, so it is not created here: send again when {holder} serves",
-                topic.name
-            ))),
-            None => self.change_topics(self.broker.topics().create_topic_for_send(topic)).await,
-        }
     }
 
     /// Returns the settings of a consumer group. If the group or its retry topic is missing, creates it first, provided that the

@@ -3,6 +3,8 @@
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use raftmq_broker::Error;
+use raftmq_broker::metadata::TopicToCreate;
 use raftmq_broker::state::SentQueues;
 use raftmq_cluster::records::roster;
 use raftmq_remoting::body::{TopicRouteData, perm};
@@ -47,6 +49,18 @@ impl GroupContext {
 
     pub(crate) fn is_retired(&self, broker: &str) -> bool {
         self.process.brokers().is_some_and(|brokers| brokers.node.is_retired(broker))
+    }
+
+    /// Creates a topic automatically, unless its messages could then overtake those on another broker group.
+    pub(crate) async fn create_topic_for_send(&self, topic: TopicToCreate<'_>) -> Result<(), Error> {
+        let holder = self.recorder().holder_of_ordered_topic(topic.name);
+        match holder.filter(|holder| !self.is_retired(holder)) {
+            Some(holder) => Err(Error::ChangeRejected(format!(
+                "the ordered topic {} is on {holder}, so it is not created here: send again when {holder} serves",
+                topic.name
+            ))),
+            None => self.change_topics(self.broker.topics().create_topic_for_send(topic)).await,
+        }
     }
 
     /// Returns true if this member has the node's own client port, which stays open if the member moves away.

@@ -16,15 +16,13 @@ use raftmq_message::topic::validate_topic;
 use raftmq_remoting::Command;
 use raftmq_world::hash::hash_of;
 
-use super::call::Call;
-use super::call::RUST_LANGUAGE;
+use super::call::{Call, RUST_LANGUAGE};
 use super::failure::Failure;
 use super::lite::check_consumer;
 use crate::group::group_context::GroupContext;
 use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups};
-use crate::limits::GRPC_ANSWER_TIME;
 use crate::limits::{
-    CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
+    CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_ANSWER_TIME, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
     HEARTBEAT_GROUPS_MAX,
 };
 use crate::network::client_connection::ClientConnection;

@@ -18,6 +18,7 @@
 //! | `call`, `failure` | a call while it is executed, and the status with which it fails |
 //! | `clients` | registration of clients on all members |
 //! | `telemetry`, `shared_telemetry` | the stream over which a client gets its settings and commands |
+//! | `retry_policies` | the delays between a client's attempts |
 //! | `routes`, `endpoints` | routes and assignments, and the addresses in them |
 //! | `queue_choice` | the broker group and the queue of a send |
 //! | `producing` | sends, ends of transactions and recalls |
@@ -51,6 +52,7 @@ mod proxy_limits;
 mod pulling;
 mod queue_choice;
 mod receiving;
+mod retry_policies;
 mod routes;
 mod service;
 mod shared_telemetry;

@@ -20,7 +20,7 @@ use super::failure::Failure;
 use super::output::message_response;
 use super::plain_bodies::PlainBodies;
 use super::proxy_limits;
-use super::telemetry::delay_meant_by_node_client;
+use super::retry_policies::delay_meant_by_node_client;
 use crate::group::waiting_reads::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, INVISIBLE_TIME_MAX, POP_MESSAGES_MAX};
 use crate::network::pieces::Piece;

@@ -4,12 +4,17 @@ use std::collections::BTreeSet;
 
 pub(super) use raftmq_broker::consume::owed::Backlog;
 use raftmq_broker::consume::owed::is_bound;
+use raftmq_broker::queue::QueueKind;
 use raftmq_broker::queue::retry_queues::{GroupTopic, retry_queue_count};
 use raftmq_broker::state::{OffsetCommit, Topic};
 
 use super::local::LocalMember;
 
 impl LocalMember {
+    pub(super) fn is_application_topic(&self, name: &str) -> bool {
+        QueueKind::of_topic(name) == QueueKind::Ordinary && !self.server.is_system_topic(name)
+    }
+
     pub(super) fn is_broadcasting(&self, group: &str) -> bool {
         self.broker().clients().is_broadcasting(group)
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftmq_api::Problem;
 use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange};
-use raftmq_broker::queue::QueueKind;
 use raftmq_broker::state::{Barrier, BroadcasterKey, Reshaping, RoutePhase, Spread, Stage, Topic, perm};
 use raftmq_cluster::call::{AddedQueues, Laggard, PhaseQuery, TopicShape};
 use tokio::time::sleep;
@@ -28,10 +27,6 @@ impl LocalMember {
         let later = topics[topics.partition_point(|topic| topic.name.as_str() <= after)..].iter();
         let names = later.map(|topic| &topic.name).filter(|name| self.is_application_topic(name));
         Ok(names.take(TOPICS_PER_CALL_MAX).cloned().collect())
-    }
-
-    pub(super) fn is_application_topic(&self, name: &str) -> bool {
-        QueueKind::of_topic(name) == QueueKind::Ordinary && !self.server.is_system_topic(name)
     }
 
     /// Describes those of the named topics of applications that this broker group has.
