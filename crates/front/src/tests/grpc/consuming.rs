@@ -377,7 +377,8 @@ async fn orderly_go_push_consumer_gets_one_message_at_a_time() {
 async fn retry_of_a_node_push_consumer_waits_for_the_delay_of_its_group() {
     let (f, mut client) = start_with_topic(|_| {}).await;
     client.0.metadata.language = "HTTP".into();
-    let (push, simple) = (push_receive_for(Duration::from_secs(1)), receive_for(Duration::from_secs(1)));
+    let push = push_receive_for(Duration::from_secs(1));
+    let simple = receive_for(Duration::from_secs(1));
     let rows = [(&push, 256, 256_000), (&push, 256_000, 256_000), (&simple, 7200, 7200)];
     for (offset, (receive, asked_ms, invisible_ms)) in (0..).zip(rows) {
         client.send(message(&format!("m{offset}"), |_| {})).await;
