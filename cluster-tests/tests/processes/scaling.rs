@@ -1,5 +1,6 @@
 //! A cluster that grows and shrinks while it runs.
 
+mod consumers;
 mod endpoints;
 mod metadata;
 mod restores;

@@ -239,6 +239,9 @@ fn commands_lose_no_message_unseen() {
     folder.expect("topic create T --queues 1", 0, "created");
     crate::folder::wait_until("the route", || folder.run("receive T").0 == 0);
     folder.expect("send T --file lines --queue broker-a/0", 0, "offset 49");
+    let mut ignored = folder.command("receive T --group g").stdout(Stdio::piped()).spawn().unwrap();
+    std::process::Command::new("sleep").arg("8").stdin(ignored.stdout.take().unwrap()).status().unwrap();
+    ignored.wait().unwrap();
     let mut receiver = folder.command("receive T --group g").stdout(Stdio::piped()).spawn().unwrap();
     let first = BufReader::new(receiver.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     assert!(receiver.wait().unwrap().success() && first.starts_with("m0\t"));

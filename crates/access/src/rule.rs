@@ -119,6 +119,10 @@ pub struct ResourcePattern {
 }
 
 impl ResourcePattern {
+    pub fn names_topics(&self) -> bool {
+        self.kind == Some(ResourceKind::Topic)
+    }
+
     /// # Errors
     /// The text is not a pattern. The error gives examples.
     pub fn parse(text: &str) -> Result<Self, String> {
@@ -190,6 +194,18 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// # Errors
+    /// The text is not a valid `RESOURCE=ACTIONS`.
+    pub fn parse(text: &str, allows: bool) -> Result<Self, String> {
+        let (resource, actions) = text.split_once('=').ok_or(
+            "cannot read a rule: a rule has the form RESOURCE=ACTIONS, such as Topic:orders=Pub,Sub",
+        )?;
+        Ok(Self {
+            allows,
+            ..Self::allowing(ResourcePattern::parse(resource)?, Actions::parse(actions.split(','))?)
+        })
+    }
+
     pub fn allowing(resource: ResourcePattern, actions: Actions) -> Self {
         Self { resource, actions, sources: Vec::new(), allows: true, is_default: false }
     }

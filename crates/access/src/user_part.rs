@@ -196,7 +196,7 @@ impl UserPart {
     }
 
     /// Returns true if the part may take a login or a right away from the user `old`.
-    fn revokes(&self, old: Option<&User>) -> bool {
+    pub fn revokes(&self, old: Option<&User>) -> bool {
         match (self, old) {
             (Self::Whole(new), _) => new.is_none() || old.is_some(),
             (Self::IfRevoking(part), _) => part.revokes(old),

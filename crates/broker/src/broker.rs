@@ -5,6 +5,7 @@
 //! | `services` | the parts that fronts use directly |
 //! | `metadata`, `consuming`, `deploying`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
 //! | `spreading` | the stored queues that topics have on all broker groups |
+//! | `other_consumers` | what broker groups tell each other about their consumers |
 //! | `lane_sets` | reports on a base group together with its lanes |
 //! | `tasks` | the background tasks |
 //! | [`report`] | a report on a consumer group |
@@ -15,6 +16,7 @@ mod deploying;
 mod lane_sets;
 mod messages;
 mod metadata;
+mod other_consumers;
 pub mod report;
 mod reshaping;
 mod services;
@@ -23,6 +25,7 @@ mod tasks;
 
 pub use consuming::OffsetCopy;
 pub use lane_sets::LaneLag;
+pub use other_consumers::{ConsumerQuery, ConsumerReport, OtherReader, OtherReaders, ReaderStatus};
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -48,8 +48,8 @@ pub mod state;
 mod tests;
 
 pub use broker::{
-    BroadcastReader, Broker, BrokerSettings, BrokerTask, HandedOverMessage, LaneLag, OffsetCopy,
-    SENDS_IN_PROGRESS_TIME,
+    BroadcastReader, Broker, BrokerSettings, BrokerTask, ConsumerQuery, ConsumerReport, HandedOverMessage,
+    LaneLag, OffsetCopy, OtherReader, OtherReaders, ReaderStatus, SENDS_IN_PROGRESS_TIME,
 };
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;

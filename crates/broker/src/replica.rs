@@ -17,8 +17,8 @@ use crate::counters::tasks::TaskMonitor;
 use crate::error::{Error, NotServing};
 use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
 use crate::replica::term::LatestTerm;
-use crate::state::SubjectKind;
 use crate::state::{CONFIRMATION_FEATURE_LEVEL, Incident, State, SubscriptionGroup, push_event};
+use crate::state::{NEVER, SubjectKind};
 
 /// Role in which a member serves a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,8 @@ pub struct Replica {
     stopping: AtomicBool,
     /// The term in which this leader has last applied all changes of the cluster, or 0 if it may lack some.
     reconciled_term: AtomicU64,
+    /// The end of the log at which the broker group has stopped serving, or [`NEVER`] once it has caught up with the cluster.
+    away_since: AtomicU64,
     latest_term: LatestTerm,
     tasks: TaskMonitor,
     /// The events that are not in the log yet.
@@ -60,6 +62,7 @@ impl Replica {
             role: group.watch_role(),
             tasks: TaskMonitor::new(group.clock()),
             node_id: group.config().node_id,
+            away_since: AtomicU64::new(group.store().max_physical_offset()),
             group,
             state,
             stopping: AtomicBool::new(false),
@@ -76,11 +79,36 @@ impl Replica {
 
     /// Returns true if another broker group may know of a change that this one has missed.
     pub(crate) fn may_lack_changes(&self) -> bool {
-        self.reconciled_term.load(Ordering::Relaxed) != self.role.borrow().term
-            && self.state.records.read(|stored| {
-                let mut names = stored.set.of_kind(SubjectKind::Broker).map(|record| &record.subject.name);
-                names.next().is_some_and(|first| names.any(|name| name != first))
-            })
+        self.reconciled_term.load(Ordering::Relaxed) != self.role.borrow().term && self.knows_other_groups()
+    }
+
+    fn knows_other_groups(&self) -> bool {
+        self.state.records.read(|stored| {
+            let mut names = stored.set.of_kind(SubjectKind::Broker).map(|record| &record.subject.name);
+            names.next().is_some_and(|first| names.any(|name| name != first))
+        })
+    }
+
+    /// Returns the end of the log at which the broker group has stopped serving, until it has caught up with the cluster.
+    pub fn away_since(&self) -> Option<u64> {
+        Some(self.away_since.load(Ordering::Relaxed)).filter(|end| *end != NEVER)
+    }
+
+    pub fn set_away(&self, is_away: bool) {
+        self.away_since
+            .store(if is_away { self.store().max_physical_offset() } else { NEVER }, Ordering::Relaxed);
+    }
+
+    /// Returns true while this member leads a broker group that was away, and may not know the cluster's lanes and readers.
+    pub fn is_returning(&self) -> bool {
+        self.away_since().is_some() && self.is_serving_leader() && self.knows_other_groups()
+    }
+
+    pub async fn wait_for_return(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(20);
+        while self.is_returning() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the Raft group.

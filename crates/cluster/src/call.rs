@@ -6,6 +6,7 @@ use raftmq_api::language::Language;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
 };
+use raftmq_broker::ConsumerQuery;
 use raftmq_broker::counters::tasks::Stall;
 use raftmq_broker::metadata::Definition;
 use raftmq_broker::state::{HandoverCommand, JournalEntry, Record, Reshaping, Spread, Stage, Topic};
@@ -73,6 +74,8 @@ pub enum Call {
     Records(RecordQuery),
     /// Asks the leader for the lanes that have not ended, and may have consumers.
     UsedLanes,
+    /// Asks the leader for a [`ConsumerReport`](raftmq_broker::ConsumerReport).
+    Consumers(ConsumerQuery),
     /// Has the first broker group make a change for these broker groups and enter it in its journal. The answer is
     /// [`FirstGroupOutcome`].
     #[serde(rename = "Decree")]
@@ -204,6 +207,7 @@ impl Call {
             | Self::Remains
             | Self::Followed
             | Self::UsedLanes
+            | Self::Consumers(_)
             | Self::Behind
             | Self::Demands
             | Self::TopicNames { .. }

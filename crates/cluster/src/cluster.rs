@@ -19,6 +19,7 @@ use crate::rate_limits::share_rate_limits;
 use crate::reconciler::exchange::Peers;
 use crate::reconciler::{Reconcilers, end_idle_lanes};
 use crate::records::roster;
+use crate::returns::watch_returns;
 use crate::scaling::{Follower, control, lift_barriers};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,6 +47,7 @@ impl Cluster {
             Box::pin(self.follower.run(brokers)),
             Box::pin(control(brokers, &self.reconcilers)),
             Box::pin(self.reconcile()),
+            Box::pin(watch_returns(brokers, &self.reconcilers)),
             Box::pin(repeat_missed_changes(brokers)),
             Box::pin(lift_barriers(brokers)),
             Box::pin(share_rate_limits(brokers)),

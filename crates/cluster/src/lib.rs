@@ -10,6 +10,8 @@
 //! | `reconciler` | exchanges these records, and applies them |
 //! | [`logins`] | decides who may log in while a member's users may be outdated |
 //! | `rate_limits` | the shares of rate limits |
+//! | `other_consumers` | the readers and drains on the other broker groups |
+//! | `returns` | holds the clients of a broker group that was away, until it has caught up |
 //! | [`level9`] | the journal, which serves a cluster until its upgrade from 0.4.0 is finished |
 //! | `cluster` | the tasks and the entrances of all these |
 
@@ -23,14 +25,16 @@ pub mod level9;
 pub mod logins;
 mod member;
 mod node;
+mod other_consumers;
 pub mod polling;
 mod rate_limits;
 mod reconciler;
 pub mod records;
+mod returns;
 mod scaling;
 
 pub use cluster::Cluster;
 pub use member::{Member, MemberPort, Members, Outcome};
 pub use node::{IgnoredSetting, Node, SettingCatalog, reachable_address};
 pub use reconciler::{act_everywhere, behind_findings, forget_separate_group, page_of};
-pub use scaling::{FirstGroup, layout_findings};
+pub use scaling::{FirstGroup, Shapes, layout_findings};

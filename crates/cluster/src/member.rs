@@ -7,8 +7,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use raftmq_access::AclKey;
 use raftmq_api::{Problem, Request};
+use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
-use raftmq_broker::metadata::UnusedLanes;
+use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::state::{Barrier, Journal, RecordSet, RoutePhase, Stage, State, Subject};
 use raftmq_raft::{DesiredRole, GroupId, GroupStatus};
@@ -36,6 +37,7 @@ pub trait MemberPort: Send + Sync {
     fn report(&self) -> MemberReport;
     fn pace(&self) -> &Pace;
     fn unused_lanes(&self) -> &UnusedLanes;
+    fn drains(&self) -> &DrainBoard;
     fn key(&self) -> Option<&AclKey>;
     /// The name and the value are in RocketMQ's notation.
     fn setting(&self, name: &str) -> Option<String>;
@@ -74,6 +76,7 @@ pub trait MemberPort: Send + Sync {
         barrier: &'a Barrier,
         readers: Vec<(String, RoutePhase)>,
     ) -> Outcome<'a, ()>;
+    fn await_readers(&self, others: OtherReaders) -> Outcome<'_, ()>;
     fn end_handover(&self) -> Outcome<'_, ()>;
     /// Completes the change that an earlier leader has announced in the journal.
     fn settle_journal(&self) -> Outcome<'_, ()>;

@@ -21,6 +21,7 @@ use crate::bodies::consumer_data;
 use crate::group::group_context::GroupContext;
 use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups, leave_groups};
 use crate::group::record_sources::send_record;
+use crate::group::transaction_checks::{DROPPABLE_FIELD, count_sent_check};
 use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
 use crate::limits::{
     CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MOVED_CLIENTS_KEPT_TIME, MUX_RECONNECT_DELAY,
@@ -207,11 +208,16 @@ fn forward_to_client(context: &Arc<GroupContext>, mux: &Arc<MuxSession>, mut req
         let is_check = request.code == request::CHECK_TRANSACTION_STATE;
         let checked =
             request.ext.get(HALF_OFFSET_FIELD).filter(|_| is_check).map(|offset| offset.to_string());
+        let droppable = request.ext.get(DROPPABLE_FIELD).map(|_| (DROPPABLE_FIELD, "true"));
         let client = client.filter(may_ask);
         if client.is_some_and(|client| client.send_oneway(request))
             && let Some(offset) = checked
         {
-            let fields = NO_CLIENT.into_iter().chain([(HALF_OFFSET_FIELD, offset.as_str())]).collect();
+            let fields = NO_CLIENT
+                .into_iter()
+                .chain([(HALF_OFFSET_FIELD, offset.as_str())])
+                .chain(droppable)
+                .collect();
             mux.send_oneway(&Command::request(CHECK_RELAYED, fields).oneway());
         }
         return;
@@ -270,7 +276,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
         }
         MuxEvent::Command(command) if command.code == CHECK_RELAYED => {
             if let Some(offset) = command.ext.get(HALF_OFFSET_FIELD).and_then(|offset| offset.parse().ok()) {
-                context.broker.transactions().count_sent_check(offset);
+                count_sent_check(&context, offset, command.ext.get(DROPPABLE_FIELD).is_some());
             }
         }
         MuxEvent::Command(command) if command.code == READ_RECORD => {

@@ -1,6 +1,7 @@
 //! Waits until the program behind a pipe has read a line. A pipe buffers hundreds of lines, which a group
 //! would otherwise count as consumed although `head` has ended before them.
 
+use std::fs;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::cli::operations::terminal::note;
 /// A waiting reader takes a line within this time, which is too short for a sleep.
 const SPIN_TIME: Duration = Duration::from_micros(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// A program that reads nothing for this long may be waiting for the end of this one, so the wait ends.
+/// A program that has started this one and reads nothing for this long may be waiting for its end, so the wait ends.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct OutputPipe {
@@ -49,6 +50,10 @@ impl OutputPipe {
             if is_closed {
                 return Err(ErrorKind::BrokenPipe.into());
             } else if !self.is_patient && began.elapsed() > FIRST_READ_TIMEOUT {
+                if has_own_reader() {
+                    self.is_patient = true;
+                    continue;
+                }
                 note(
                     "warning: nobody reads the output, so each message now counts as consumed as soon as \
                      it is written to the output",
@@ -62,4 +67,12 @@ impl OutputPipe {
         self.is_patient = true;
         Ok(())
     }
+}
+
+/// Returns true if standard output is the standard input of another process, as in a shell's pipeline.
+#[expect(clippy::disallowed_methods, reason = "it asks about the host's processes, outside the simulator")]
+fn has_own_reader() -> bool {
+    let Ok(pipe) = fs::read_link("/proc/self/fd/1") else { return false };
+    let mut processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.any(|process| fs::read_link(process.path().join("fd/0")).is_ok_and(|input| input == pipe))
 }

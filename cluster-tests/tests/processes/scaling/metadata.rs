@@ -28,8 +28,11 @@ fn revocation_reaches_a_running_broker_group_while_the_first_one_is_down() {
     let AbsentGroup { mut cluster, broker_b, kept, revoked } = AbsentGroup::add("");
     cluster.start(&[4]);
     wait_until("the login", || broker_code(broker_b, &revoked) == ACCEPTED);
+    cluster.succeed(1, "user add shop --allow Topic:Orders=Pub,Sub");
     FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
     assert_eq!(cluster.run(4, "user add carol").0, 5);
+    assert_eq!(cluster.run(4, "user set shop --allow Topic:Other=Sub --yes").0, 5);
+    assert_eq!(cluster.run(4, "user set shop --allow Topic:Orders=Sub --yes").0, 7);
     let (status, output) = cluster.run(4, "user remove bob --yes");
     assert!(status == 7 && output.contains("the change is made on broker-b"), "{output}");
     assert_ne!(broker_code(broker_b, &revoked), ACCEPTED);

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
-use raftmq_raft::Purpose;
 
 use super::Broker;
 use crate::clients::{Connection, SubscriptionLookup};
@@ -13,7 +12,6 @@ use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
 use crate::consume::owed::{ConsumeState, PassReason, consume_state_of, pass_reason_of};
 use crate::error::{Error, FilterError};
-use crate::leader::{Entry, Leadership};
 use crate::queue::filter::Filter;
 use crate::queue::retry_queues::GroupTopic;
 use crate::queue::stale_offsets::GroupPlace;
@@ -197,10 +195,7 @@ impl<C: Connection> Broker<C> {
             if let Some(&phase) = barrier.held.get(source).filter(|_| is_selected(topic)) {
                 let hold =
                     BarrierCommand::Hold { id, topic: topic.clone(), reader: reader.to_owned(), phase };
-                Leadership::current(&self.replica)?
-                    .write(Entry::command::<Barriers>(Purpose::Consumption, &hold)?)
-                    .in_time()
-                    .await?;
+                self.change_barriers(|_| hold).await?;
             }
         }
         Ok(())

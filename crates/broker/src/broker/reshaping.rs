@@ -32,6 +32,8 @@ pub struct BroadcastReader<C> {
     pub client: Client<C>,
     /// True if the consumer reads such a queue, and this member has not seen it at the end of that queue.
     pub is_behind: bool,
+    /// The consumer has fetched nothing from such a queue since this time.
+    pub fetched_ms: i64,
     /// The topics and queue ids of the other such queues with messages that the consumer has not pulled from this member. It
     /// needs them only if its application has assigned them to it.
     pub unseen: BTreeSet<(String, u32)>,
@@ -54,8 +56,9 @@ impl<C: Connection> Broker<C> {
     pub fn unwanted_tail(&self, group: &str, topic: &str, backlog: &Backlog) -> u64 {
         let mut tail = backlog.next..backlog.max_offset;
         let has_passed = |client: &Client<C>| {
-            let pulled = self.traffic().pulled_offset(group, topic, backlog.queue_id, client.connection.id());
-            pulled >= Some(tail.end.cast_signed())
+            let pulled =
+                self.traffic().pull_of_connection(group, topic, backlog.queue_id, client.connection.id());
+            pulled.is_some_and(|pull| pull.offset >= tail.end.cast_signed())
         };
         if tail.is_empty()
             || QueueKind::of_topic(topic) != QueueKind::Ordinary
@@ -110,7 +113,7 @@ impl<C: Connection> Broker<C> {
         self.roster().enter_running(&Leadership::current(&self.replica)?).await
     }
 
-    fn roster(&self) -> Roster<'_, C> {
+    pub(super) fn roster(&self) -> Roster<'_, C> {
         Roster { replica: &self.replica, clients: &self.clients }
     }
 
@@ -151,14 +154,20 @@ impl<C: Connection> Broker<C> {
                     group: group.clone(),
                     client,
                     is_behind: false,
+                    fetched_ms: 0,
                     unseen: BTreeSet::new(),
                 };
                 for &(topic, queue_id, end) in ends.clone() {
-                    match self.traffic().pulled_offset(&group, topic, queue_id, reader.client.connection.id())
-                    {
-                        Some(offset) => {
-                            reader.is_behind |=
-                                offset < end.cast_signed() || self.skips_new_queue(&reader, topic, queue_id)
+                    match self.traffic().pull_of_connection(
+                        &group,
+                        topic,
+                        queue_id,
+                        reader.client.connection.id(),
+                    ) {
+                        Some(pull) => {
+                            reader.fetched_ms = reader.fetched_ms.max(pull.time_ms);
+                            reader.is_behind |= pull.offset < end.cast_signed()
+                                || self.skips_new_queue(&reader, topic, queue_id)
                         }
                         None if subscribed.contains(topic) => reader.is_behind = true,
                         None => drop(reader.unseen.insert((topic.to_owned(), queue_id))),
@@ -249,7 +258,10 @@ impl<C: Connection> Broker<C> {
         self.change_barriers(|_| BarrierCommand::Release { id, topic: topic.clone(), readers }).await
     }
 
-    async fn change_barriers(&self, command: impl FnOnce(u64) -> BarrierCommand) -> Result<(), Error> {
+    pub(super) async fn change_barriers(
+        &self,
+        command: impl FnOnce(u64) -> BarrierCommand,
+    ) -> Result<(), Error> {
         let leadership = Leadership::current(&self.replica)?;
         let command = command(self.replica.store().max_physical_offset());
         leadership

@@ -97,6 +97,6 @@ impl<C: Connection> SubscriptionLookup for ClientRegistry<C> {
     }
 
     fn subscription_age(&self, group: &str, topic: &str) -> Option<Duration> {
-        Some(self.tables.lock().consumers.get(group)?.subscribed_at.get(&hash_of(topic))?.elapsed())
+        Some(self.tables.lock().consumers.get(group)?.topic_times.get(&hash_of(topic))?.subscribed.elapsed())
     }
 }

@@ -19,6 +19,14 @@ struct SubscriptionVariant {
     holder: IpAddr,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct TopicTimes {
+    /// The time since which the topic has had a subscriber.
+    pub(super) subscribed: Instant,
+    /// The time at which some variant has first lacked it.
+    pub(super) added: Option<Instant>,
+}
+
 pub(super) struct ConsumerGroup<C: Connection> {
     pub(super) consume_settings: ConsumeSettings,
     pub(super) members: Members<C>,
@@ -27,10 +35,8 @@ pub(super) struct ConsumerGroup<C: Connection> {
     /// The subscriptions of each variant that has a consumer. An older connection of a consumer can still have the
     /// subscriptions that this consumer has replaced over another connection, and these are left out.
     pub(super) running: Arc<[Arc<Subscriptions>]>,
-    /// The subscribed topics that some variants have lacked, each with the time at which that began.
-    pub(super) added_topics: BTreeMap<String, Instant>,
-    /// The time since which each topic has had a subscriber, by the hash of its name.
-    pub(super) subscribed_at: BTreeMap<u64, Instant>,
+    /// The subscribed topics, by the hashes of their names.
+    pub(super) topic_times: BTreeMap<u64, TopicTimes>,
 }
 
 impl<C: Connection> Default for ConsumerGroup<C> {
@@ -40,8 +46,7 @@ impl<C: Connection> Default for ConsumerGroup<C> {
             members: Members::default(),
             variants: BTreeMap::new(),
             running: Arc::default(),
-            added_topics: BTreeMap::new(),
-            subscribed_at: BTreeMap::new(),
+            topic_times: BTreeMap::new(),
         }
     }
 }
@@ -154,21 +159,22 @@ impl<C: Connection> ConsumerGroup<C> {
         } else if ways == 1 && self.running.len() > 1 {
             tracing::info!(group, "the consumers of a consumer group have the same subscriptions again");
         }
-        self.note_added_topics(&running);
+        self.note_topics(&running);
         Some(std::mem::replace(&mut self.running, running.into()))
     }
 
-    fn note_added_topics(&mut self, running: &[Arc<Subscriptions>]) {
+    fn note_topics(&mut self, running: &[Arc<Subscriptions>]) {
         let mut subscribers = BTreeMap::new();
         for topic in running.iter().flat_map(|variant| variant.topics()) {
-            *subscribers.entry(topic).or_insert(0) += 1;
+            *subscribers.entry(hash_of(topic)).or_insert(0) += 1;
         }
-        let since = |hash| (hash, self.subscribed_at.get(&hash).copied().unwrap_or_else(Instant::now));
-        self.subscribed_at = subscribers.keys().map(hash_of).map(since).collect();
-        self.added_topics.retain(|topic, _| subscribers.contains_key(topic.as_str()));
-        for (topic, _) in subscribers.into_iter().filter(|(_, variants)| *variants < running.len()) {
-            self.added_topics.entry(topic.to_owned()).or_insert_with(Instant::now);
-        }
+        let now = Instant::now();
+        let times = |(hash, variants): (u64, usize)| {
+            let known =
+                self.topic_times.get(&hash).copied().unwrap_or(TopicTimes { subscribed: now, added: None });
+            (hash, TopicTimes { added: known.added.or((variants < running.len()).then_some(now)), ..known })
+        };
+        self.topic_times = subscribers.into_iter().map(times).collect();
     }
 
     /// Returns the subscriptions that a consumer has declared last, over any of its connections.

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_world::hash::hash_of;
+
 use super::SubscriptionLookup;
 use super::data::{
     Client, Connection, ConsumeSettings, ConsumeType, ConsumerData, Membership, MessageModel, Subscription,
@@ -196,7 +198,7 @@ impl<C: Connection> ClientRegistry<C> {
 
     /// Returns how long ago a deployment began to add a topic to the subscriptions of a consumer group.
     pub fn added_topic_age(&self, group: &str, topic: &str) -> Option<Duration> {
-        Some(self.tables.lock().consumers.get(group)?.added_topics.get(topic)?.elapsed())
+        Some(self.tables.lock().consumers.get(group)?.topic_times.get(&hash_of(topic))?.added?.elapsed())
     }
 
     /// Returns true if a member of a consumer group has declared its subscriptions.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::data::{Client, Connection, ConsumerData, Membership};
 use super::group::{ConsumerGroup, topics_of};
@@ -15,6 +16,7 @@ use crate::limits::{CLIENT_EXPIRY, Limits, is_within_share};
 /// The connected producers and consumers of all groups.
 pub struct ClientRegistry<C: Connection> {
     pub(super) tables: Mutex<ClientTables<C>>,
+    disagreement: Notify,
     groups_max: usize,
     clients_per_group_max: usize,
     memberships_max: usize,
@@ -44,6 +46,7 @@ impl<C: Connection> ClientRegistry<C> {
     pub fn new(limits: &Limits) -> Self {
         Self {
             tables: Mutex::default(),
+            disagreement: Notify::new(),
             groups_max: limits.groups,
             clients_per_group_max: limits.clients_per_group,
             memberships_max: limits.memberships,
@@ -67,6 +70,11 @@ impl<C: Connection> ClientRegistry<C> {
         let resubscription = self.tables.lock().resubscription.clone();
         resubscription.notified().await;
         std::mem::take(&mut self.tables.lock().resubscribed)
+    }
+
+    /// Waits until a consumer has brought subscriptions that differ from those of the others in its consumer group.
+    pub(crate) async fn next_disagreement(&self) {
+        self.disagreement.notified().await;
     }
 
     /// Adds or renews a member of a producer group.
@@ -132,6 +140,9 @@ impl<C: Connection> ClientRegistry<C> {
         if replaced.is_some() {
             tables.resubscribed.insert(data.group.clone());
             tables.resubscription.notify_one();
+            if group.running.len() > 1 {
+                self.disagreement.notify_one();
+            }
         }
         let are_topics_changed = replaced.is_some_and(|replaced| topics_of(&replaced) != group.topics());
         let mut must_notify_members = (is_membership_changed || are_topics_changed) && group.shares_queues();

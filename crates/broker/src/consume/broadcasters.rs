@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::BROADCASTERS_MAX;
 use crate::replica::Replica;
-use crate::state::{Broadcaster, BroadcasterKey, Broadcasters, NamedCommand};
+use crate::state::{Broadcaster, BroadcasterKey, Named, NamedCommand, NamedTable};
 
 /// A consumer is forgotten after it has been stopped for this long.
 const STOPPED_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -25,7 +25,7 @@ pub(crate) struct Roster<'a, C: Connection> {
 
 impl<C: Connection> Roster<'_, C> {
     /// Returns the names of the entries that the heartbeats of the running consumers call for.
-    fn running(&self) -> BTreeSet<String> {
+    pub(crate) fn running(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for (group, kind) in self.clients.broadcasting_groups() {
             if !self.replica.state().groups.has(&group) {
@@ -63,7 +63,7 @@ impl<C: Connection> Roster<'_, C> {
             .map(BroadcasterKey::name)
             .filter(|name| !self.replica.state().broadcasters.has(name));
         let commands = missing.map(|name| self.addition(name, 0)).collect();
-        write(leadership, commands).await
+        write_in_parts(leadership, commands).await
     }
 
     /// Stores the new queues in which consumers have saved an offset, and forgets those whose consumers have left before that.
@@ -86,7 +86,7 @@ impl<C: Connection> Roster<'_, C> {
             }
             finished.push(queue);
         }
-        write(leadership, changed.into_values().map(NamedCommand::Put).collect()).await?;
+        write_in_parts(leadership, changed.into_values().map(NamedCommand::Put).collect()).await?;
         finished.iter().for_each(|queue| state.broadcast_pulls.forget(queue));
         Ok(())
     }
@@ -113,7 +113,7 @@ impl<C: Connection> Roster<'_, C> {
                 }
             }
         }
-        write(leadership, commands).await?;
+        write_in_parts(leadership, commands).await?;
         match count > BROADCASTERS_MAX {
             true => Err(Error::ChangeRejected(format!(
                 "the broker cannot remember more than {BROADCASTERS_MAX} subscriptions of broadcasting \
@@ -145,7 +145,7 @@ impl<C: Connection> Roster<'_, C> {
                 .is_none()
                 .then_some(NamedCommand::Put(Broadcaster { stopped_ms: Some(now_ms), ..known }))
         };
-        write(leadership, self.stopped().into_iter().filter_map(command).collect()).await
+        write_in_parts(leadership, self.stopped().into_iter().filter_map(command).collect()).await
     }
 
     /// Removes the stopped consumers of a consumer group, and returns their client ids.
@@ -157,7 +157,7 @@ impl<C: Connection> Roster<'_, C> {
         let mut stopped = self.stopped();
         stopped.retain(|known| known.key().group == group);
         let ids = stopped.iter().map(|known| known.key().client_id.to_owned()).collect();
-        write(
+        write_in_parts::<Broadcaster>(
             leadership,
             stopped.into_iter().map(|known| NamedCommand::Delete { name: known.name }).collect(),
         )
@@ -175,9 +175,12 @@ impl<C: Connection> Roster<'_, C> {
     }
 }
 
-async fn write(leadership: &Leadership, commands: Vec<NamedCommand<Broadcaster>>) -> Result<(), Error> {
+pub(crate) async fn write_in_parts<T: Named>(
+    leadership: &Leadership,
+    commands: Vec<NamedCommand<T>>,
+) -> Result<(), Error> {
     for commands in commands.chunks(COMMANDS_PER_CHANGE_MAX) {
-        if let Some(change) = Change::from_commands::<Broadcasters>(commands.iter().cloned())? {
+        if let Some(change) = Change::from_commands::<NamedTable<T>>(commands.iter().cloned())? {
             leadership.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
         }
     }

@@ -24,8 +24,14 @@ impl Pullers {
         self.insert(hash_of((group, topic, queue_id)), pull);
     }
 
+    /// Keeps the first pull at each offset.
     pub(crate) fn record_of_connection(&self, group: &str, topic: &str, queue_id: u32, pull: LastPull) {
-        self.insert(hash_of((group, topic, queue_id, pull.connection)), pull);
+        if self
+            .of_connection(group, topic, queue_id, pull.connection)
+            .is_none_or(|known| known.offset != pull.offset)
+        {
+            self.insert(hash_of((group, topic, queue_id, pull.connection)), pull);
+        }
     }
 
     pub(crate) fn of_connection(

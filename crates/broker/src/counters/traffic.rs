@@ -247,17 +247,17 @@ impl Traffic {
         }
     }
 
-    /// Returns the offset of a connection's last pull from a queue that takes no sends, if this member knows of one.
-    pub(crate) fn pulled_offset(
+    /// Returns the pull with which a connection has reached its offset in a queue that takes no sends, if this member knows of one.
+    pub(crate) fn pull_of_connection(
         &self,
         group: &str,
         topic: &str,
         queue_id: u32,
         connection: u64,
-    ) -> Option<i64> {
+    ) -> Option<LastPull> {
         let of_group =
             || self.pullers.get(group, topic, queue_id).filter(|pull| pull.connection == connection);
-        Some(self.pullers.of_connection(group, topic, queue_id, connection).or_else(of_group)?.offset)
+        self.pullers.of_connection(group, topic, queue_id, connection).or_else(of_group)
     }
 
     /// Returns a consumer group's last pull of a queue that this member has served.

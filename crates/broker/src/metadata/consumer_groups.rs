@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raftmq_message::topic::{is_system_group, retry_topic};
 use raftmq_raft::Purpose;
 
+use super::drain_board::DrainBoard;
 use super::dynamic_config::DynamicConfigStore;
 use super::entries::{add_entry, put_entry};
 use super::group_change::GroupChange;
@@ -32,6 +33,7 @@ pub struct ConsumerGroupRegistry {
     pub(super) topics: Arc<TopicRegistry>,
     lanes: LaneChecks,
     pub unused_lanes: UnusedLanes,
+    pub drains: DrainBoard,
     /// A change reads the present settings, so changes must not overlap.
     turn: tokio::sync::Mutex<()>,
 }
@@ -49,6 +51,7 @@ impl ConsumerGroupRegistry {
             topics,
             lanes,
             unused_lanes: UnusedLanes::default(),
+            drains: DrainBoard::default(),
             turn: tokio::sync::Mutex::new(()),
         }
     }

@@ -13,10 +13,12 @@
 //! | `entries` | adds entries to a table that has a limit |
 //! | [`dynamic_config`], [`setting_format`] | settings that operators change at run time; their notations |
 //! | `lanes`, `unused_lanes` | the rules for creating and changing lanes; those without consumers |
+//! | `drain_board` | the progress of drains on all broker groups |
 //! | [`rocketmq_limits`] | RocketMQ's narrower limits, which a setting applies |
 
 mod attributes;
 mod consumer_groups;
+mod drain_board;
 pub mod dynamic_config;
 mod entries;
 mod group_change;
@@ -32,6 +34,7 @@ mod unused_lanes;
 
 pub use attributes::AttributeChanges;
 pub use consumer_groups::ConsumerGroupRegistry;
+pub use drain_board::{DrainBoard, DrainProgress};
 pub use group_change::GroupChange;
 pub use inheritance::{Definition, OWN_SETTINGS};
 pub(crate) use lanes::LaneChecks;

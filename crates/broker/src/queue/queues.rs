@@ -10,7 +10,7 @@ use raftmq_store::{Boundary, FrameKind, LogSlice, Store, StoreError, Unit};
 use crate::error::Error;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
-use crate::state::OffsetCommit;
+use crate::state::{OffsetCommit, ReaderKey};
 
 /// Looks up queues, offsets and records in this member's store.
 pub struct QueueLookup {
@@ -134,14 +134,25 @@ impl QueueLookup {
         Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
     }
 
+    /// Returns the offset of the first message that a queue has got since a reader began its topic on another broker group. May
+    /// block on the disk.
+    pub fn awaited_offset(&self, reader: ReaderKey<'_>, queue_id: u32) -> Option<u64> {
+        let since = self.replica.state().awaited_readers.get(&reader.name())?.since;
+        let queue = self.reader(reader.topic, queue_id);
+        Some(queue.offset_from(since).unwrap_or_else(|_| queue.unexpired().start))
+    }
+
     /// Returns the offset at which a consumer group should start in a queue for which it has no committed offset. Returns `None`
-    /// unless the group has committed an offset for another queue of the topic.
+    /// unless the group has committed an offset for another queue of the topic, here or on another broker group.
     ///
     /// This case arises if the group was offline when the queue was added or got its first messages. The group's offsets in the
     /// other queues show how far into the commit log it had read: to its last consumed message or its first unconsumed one,
     /// whichever comes first. It starts with this queue's first message after that point.
     pub fn first_unseen_offset(&self, group: &str, topic: &str, queue_id: i32) -> Option<u64> {
         let queue_id = self.existing_queue_id(topic, queue_id)?;
+        if let Some(offset) = self.awaited_offset(ReaderKey { group, topic, broadcaster: None }, queue_id) {
+            return Some(offset);
+        }
         let mut commits = self.replica.state().offsets.of_group(group);
         commits.retain(|commit| commit.topic == topic);
         if commits.is_empty() {

@@ -41,6 +41,7 @@
 //! | [`Spreads`] | 35 | the queues that topics have on all broker groups |
 //! | [`Skips`] | 36 | the ranges that consumer groups have skipped, and the filters that they have had |
 //! | [`Events`] | 37 | recent elections, restarts and other events |
+//! | [`AwaitedReaders`] | 38 | the readers that have begun a topic only on other broker groups |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -51,6 +52,7 @@
 
 mod applied_reset;
 mod archived;
+mod awaited_readers;
 mod barriers;
 mod broadcast_pulls;
 mod broadcasters;
@@ -117,6 +119,7 @@ use raftmq_store::{
 pub use applied_reset::AppliedReset;
 pub use archived::Archived;
 pub(crate) use archived::{ARCHIVE_FEATURE_LEVEL, CHILD_INDEX_FEATURE_LEVEL, CONFIRMATION_FEATURE_LEVEL};
+pub use awaited_readers::{AwaitedReader, AwaitedReaders, ReaderKey};
 pub(crate) use barriers::NEVER;
 pub use barriers::{Barrier, BarrierCommand, Barriers, Reshaping, RoutePhase, Stage};
 pub(crate) use broadcast_pulls::{BroadcastPulls, NewQueue};
@@ -227,6 +230,7 @@ pub struct State {
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
     pub broadcasters: Arc<Broadcasters>,
+    pub awaited_readers: Arc<AwaitedReaders>,
     pub level_recalls: Arc<LevelRecalls>,
     pub(crate) broadcast_pulls: Arc<BroadcastPulls>,
 }
@@ -256,6 +260,7 @@ impl Default for State {
             deployments: Arc::default(),
             lanes: Arc::default(),
             broadcasters: Arc::default(),
+            awaited_readers: Arc::default(),
             level_recalls: Arc::default(),
             broadcast_pulls: Arc::default(),
             archived,
@@ -356,6 +361,7 @@ impl State {
             .with(self.spreads.clone())
             .with(self.offsets.skips.clone())
             .with(self.events.clone())
+            .with(self.awaited_readers.clone())
     }
 }
 

@@ -2,8 +2,10 @@
 //! are then asked to reconcile at once, so that the operator learns their results.
 
 use futures_util::future::join_all;
+use raftmq_access::{Rule, UserPart};
 use raftmq_api::{
-    Finding, FindingName, LayoutPlan, Problem, ProblemKind, Request, RetireBroker, Severity, UserRole, tr,
+    Finding, FindingName, LayoutPlan, Problem, ProblemKind, PutUser, Request, RetireBroker, Severity,
+    UserRole, tr,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -11,6 +13,7 @@ use serde_json::Value;
 use super::apply::{is_temporary, is_valid};
 use super::exchange::Peers;
 use super::namesakes::judging_alone;
+use crate::brokers::Brokers;
 use crate::call::{Call, Recorded};
 use crate::cluster_groups::ClusterGroups;
 use crate::fan_out::FanOut;
@@ -25,7 +28,16 @@ fn changes_users(request: &Request) -> bool {
     )
 }
 
-fn is_revocation(request: &Request) -> bool {
+/// Returns true if the rules that a change allows replace wider ones, as far as this node knows the user.
+fn narrows_rules(brokers: &Brokers, put: &PutUser) -> bool {
+    let parts = UserPart::adding(put.allow.iter().filter_map(|text| Rule::parse(text, true).ok()).collect());
+    brokers.all_running().iter().any(|member| {
+        let users = member.state().users.directory();
+        parts.iter().any(|part| part.revokes(users.user(&put.name).map(AsRef::as_ref)))
+    })
+}
+
+fn is_revocation(brokers: &Brokers, request: &Request) -> bool {
     match request {
         Request::DeleteUser(_) => true,
         Request::PutUser(put) if !put.create => {
@@ -34,6 +46,7 @@ fn is_revocation(request: &Request) -> bool {
                 || put.role.is_some_and(|role| role != UserRole::Own)
                 || !put.deny.is_empty()
                 || !put.revoke.is_empty()
+                || narrows_rules(brokers, put)
         }
         _ => false,
     }
@@ -118,7 +131,9 @@ async fn find_writer(
     let first_group = cluster_groups.first_group.as_str();
     let needs_first_group = cluster_groups.can_outlive_first_group();
     let others = fan_out.directory.select(None)?.into_iter();
-    let others = others.filter(|name| *name != first_group && (!needs_first_group || is_revocation(request)));
+    let others = others.filter(|name| {
+        *name != first_group && (!needs_first_group || is_revocation(fan_out.brokers, request))
+    });
     let namesakes = judging_alone(fan_out, request).await;
     let mut failures = Vec::new();
     for writer in Vec::from_iter([first_group].into_iter().chain(others)) {

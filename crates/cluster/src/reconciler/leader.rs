@@ -11,7 +11,7 @@ use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, SubjectKind};
 use serde_json::Value;
 use tokio::sync::Mutex as AsyncMutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::apply::{Applier, is_temporary, is_valid};
 use super::exchange::Peers;
@@ -29,6 +29,8 @@ use crate::records::{Reach, View, is_of_users, roster, unavailable};
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// An operator's change waits this long for the records of other broker groups.
 const MERGE_PATIENCE: Duration = Duration::from_secs(1);
+/// The clients of a returning broker group wait this long for the records of the others, which may be down.
+const RETURN_PATIENCE: Duration = Duration::from_millis(1500);
 /// An answer has this many records of its change at most. The broker groups fetch the others.
 const SENT_RECORDS_MAX: usize = 64;
 
@@ -106,6 +108,28 @@ impl Reconciler<'_> {
             *memory.searched_at.lock() = Some(Instant::now());
         }
         applied
+    }
+
+    /// Fetches what a broker group has missed before it returned at `returned_at`. Returns true once its consumer groups are up to
+    /// date, as far as the others have answered.
+    pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
+        let Self { brokers, member, memory } = self;
+        let hear_all = async {
+            let peers = Peers::find(brokers).await;
+            let is_heard = |name: &String| {
+                name == member.name()
+                    || memory.peers.lock().get(name).is_some_and(|peer| peer.heard_at >= Some(returned_at))
+            };
+            self.merge_all(&peers, false).await.is_ok()
+                && member.records(|set| peers.expected(set)).iter().all(is_heard)
+        };
+        let deadline = returned_at + RETURN_PATIENCE;
+        let has_merged = Instant::now() >= deadline || timeout_at(deadline, hear_all).await != Ok(false);
+        let lacks_groups = member.state().records.read(|stored| {
+            let mut pending = stored.pending.iter().filter_map(|number| stored.set.get(*number));
+            pending.any(|record| record.subject.kind == SubjectKind::Group)
+        });
+        has_merged && (!lacks_groups || self.apply_pending().await.is_ok())
     }
 
     /// Only a search asks the brokers that have had no records so far.

@@ -27,3 +27,4 @@ pub(crate) use controller::control;
 pub use findings::layout_findings;
 pub use first_group::FirstGroup;
 pub(crate) use follower::Follower;
+pub use shapes::Shapes;

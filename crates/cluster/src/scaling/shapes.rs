@@ -12,7 +12,7 @@ use crate::layout::{Elsewhere, Reshape, Topics};
 
 /// One topic on the broker groups that have it.
 #[derive(Debug, Default)]
-pub(super) struct Shapes(pub(super) BTreeMap<String, TopicShape>);
+pub struct Shapes(pub BTreeMap<String, TopicShape>);
 
 impl Shapes {
     /// Returns the number of queues that take sends on a broker group.
@@ -41,7 +41,7 @@ impl Shapes {
     }
 
     /// Returns the topic as a further broker group gets it, with its readers on all broker groups.
-    pub(super) fn merged(&self) -> Option<TopicShape> {
+    pub fn merged(&self) -> Option<TopicShape> {
         let model = self.writable_brokers().chain(self.0.keys()).next()?;
         let readers: BTreeSet<_> = self.0.values().flat_map(|shape| shape.readers.clone()).collect();
         Some(TopicShape {

@@ -3,6 +3,7 @@
 //! process. It would drop these messages together with their queue.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use crate::network::client_connection::ClientConnection;
 
 /// All consumers together get this long to answer, which is less than another node waits for the result.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// A consumer that cannot report its fetched messages gets this long for them. It has up to 1,000 of each queue.
+const HIDDEN_CACHE_MS: i64 = 15 * 60_000;
 
 /// One broadcasting consumer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,9 +47,10 @@ impl GroupContext {
             queue.broker_name == self.config.broker_name
                 && sent.is_some_and(|sent| i64::from(queue.queue_id) >= i64::from(*sent))
         };
+        let now_ms = self.process.epoch_ms();
         let deadline = Instant::now() + ANSWER_TIME;
         let readers = self.broker.broadcast_readers(topics).into_iter();
-        let checks: Vec<_> = readers.map(|reader| check(reader, &is_closed, deadline)).collect();
+        let checks: Vec<_> = readers.map(|reader| check(reader, &is_closed, deadline, now_ms)).collect();
         let mut results = stream::iter(checks).buffer_unordered(CONSUMER_STATUS_CALLS_MAX);
         let mut progress = BTreeMap::new();
         while let Some((name, has_finished)) = results.next().await {
@@ -60,9 +64,10 @@ impl GroupContext {
 /// A consumer that does not answer has not finished. A consumer that reports no queues may have any queue, so it has
 /// finished only if it has pulled all closed queues to their ends.
 async fn check(
-    BroadcastReader { group, client, is_behind, unseen }: BroadcastReader<ClientConnection>,
+    BroadcastReader { group, client, is_behind, fetched_ms, unseen }: BroadcastReader<ClientConnection>,
     is_closed: &(impl Fn(&MessageQueue) -> bool + Sync),
     deadline: Instant,
+    now_ms: i64,
 ) -> (BroadcasterName, bool) {
     let name = BroadcasterName { group, client_id: client.id.clone() };
     if is_behind {
@@ -72,7 +77,16 @@ async fn check(
     let Ok(Ok(answer)) = timeout_at(deadline, call).await else { return (name, false) };
     let is_unseen =
         |queue: &MessageQueue| unseen.contains(&(queue.topic.clone(), queue.queue_id.cast_unsigned()));
-    (name, has_finished(&answer, is_closed, is_unseen).unwrap_or(unseen.is_empty()))
+    let may_be_busy =
+        hides_its_cache(client.language, client.version) && now_ms - fetched_ms < HIDDEN_CACHE_MS;
+    (name, has_finished(&answer, is_closed, is_unseen).unwrap_or(unseen.is_empty() && !may_be_busy))
+}
+
+/// Returns true for the clients whose `DefaultLitePullConsumer` fetches messages in advance, and reports no queues.
+fn hides_its_cache(language: &str, version: i32) -> bool {
+    /// The protocol versions from 4.6.0, which brought that consumer, up to the last of 5.1.
+    const VERSIONS: Range<i32> = 333..453;
+    language == "JAVA" && VERSIONS.contains(&version)
 }
 
 /// Returns `None` if the answer lists no queues.
@@ -102,5 +116,11 @@ mod tests {
             let answer = Command::request(response::SUCCESS, Default::default()).with_body(body);
             assert_eq!(has_finished(&answer, |_| true, |_| false), expected);
         }
+    }
+
+    #[test]
+    fn only_old_java_clients_get_time_for_their_fetched_messages() {
+        assert!(hides_its_cache("JAVA", 407));
+        assert!(!hides_its_cache("JAVA", 475) && !hides_its_cache("GO", 407));
     }
 }

@@ -120,6 +120,7 @@ pub(crate) async fn create_missing_groups(
         groups.iter().filter(|group| !is_system_group(group) && !context.replica.is_device_group(group))
     {
         if context.leader_term().is_ok()
+            && !context.replica.is_returning()
             && (context.state.groups.has(group) || are_topics_known(context, group).await)
         {
             created = created.and(context.create_group(group).await.map(drop));

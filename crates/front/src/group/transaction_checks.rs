@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftmq_broker::clients::{Client, Connection};
 use raftmq_broker::produce::transactions::{
-    CheckMessage, PRODUCER_ID_PROPERTY, PendingTransaction, TransactionCheck,
+    CheckMessage, PRODUCER_ID_PROPERTY, PendingTransaction, SentCheck, TransactionCheck,
 };
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_message::id::OffsetMessageId;
@@ -90,12 +90,25 @@ fn check_with_producer(context: &GroupContext, check: &TransactionCheck) {
         transaction_id: Some(unique_key),
         offset_msg_id: Some(OffsetMessageId { store_host, physical_offset }.format().to_string()),
     };
-    let request = request_to_client(request::CHECK_TRANSACTION_STATE, header.to_ext());
+    let mut request = request_to_client(request::CHECK_TRANSACTION_STATE, header.to_ext());
+    let is_droppable = producer.language == "JAVA" && !producer.connection.is_grpc();
+    let is_relayed = matches!(*producer.connection, ClientConnection::Remote(_));
+    if is_relayed && is_droppable {
+        request.ext.set(DROPPABLE_FIELD, "true");
+    }
     let is_sent = producer.connection.send_oneway(request.with_body(record.freeze()).oneway());
     // Another member may still drop the check, so it reports the ones that it passes on.
-    if is_sent && !matches!(*producer.connection, ClientConnection::Remote(_)) {
-        context.broker.transactions().count_sent_check(queue_offset);
+    if is_sent && !is_relayed {
+        count_sent_check(context, queue_offset, is_droppable);
     }
+}
+
+/// Marks a [droppable](SentCheck::Droppable) check on its way through another member.
+pub(crate) const DROPPABLE_FIELD: &str = "droppable";
+
+pub(crate) fn count_sent_check(context: &GroupContext, queue_offset: u64, is_droppable: bool) {
+    let sent = if is_droppable { SentCheck::Droppable } else { SentCheck::Delivered };
+    context.broker.transactions().count_sent_check(queue_offset, sent);
 }
 
 /// Maximum number of transactions on one page of a [`TransactionReport`].

@@ -14,13 +14,15 @@ use raftmq_grpc::Request;
 use raftmq_grpc::pb::{self, ClientType, Code, MessageType};
 use raftmq_message::topic::validate_topic;
 use raftmq_remoting::Command;
+use raftmq_remoting::codes::request::UNREGISTER_CLIENT;
+use raftmq_remoting::header::UnregisterClientHeader;
 use raftmq_world::hash::hash_of;
 
 use super::call::{Call, RUST_LANGUAGE};
 use super::failure::Failure;
 use super::lite::check_consumer;
 use crate::group::group_context::GroupContext;
-use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups};
+use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups, leave_groups};
 use crate::limits::{
     CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_ANSWER_TIME, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
     HEARTBEAT_GROUPS_MAX,
@@ -30,6 +32,8 @@ use crate::network::grpc_client::{ClientState, GrpcClient};
 use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
 use crate::network::mux_sessions::{ANSWER_ARRIVED, ANSWER_DROPPED};
 
+/// Each of these topics is a producer group, and the client may also be in a consumer group.
+const PRODUCED_TOPICS_MAX: usize = HEARTBEAT_GROUPS_MAX - 1;
 const ANSWER_FIELDS: [&str; 3] = ["group", "clientId", "answer"];
 
 /// Returns the client that makes a call, which is added if it is new on its connection.
@@ -80,12 +84,7 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
             let first = send.messages.first().and_then(|first| first.system_properties.as_ref());
             let producer =
                 first.filter(|first| first.message_type() == MessageType::Transaction).and_then(|_| known());
-            // A producer may begin a transaction in a topic that its settings do not name.
-            if let Some(client) =
-                producer.filter(|client| add_produced_topic(&mut client.state.lock(), request.topic()))
-            {
-                register(context, &client)?;
-            }
+            producer.map_or(Ok(()), |client| begin_transaction(context, &client, request.topic()))?;
         }
         Request::ReceiveMessage(receive) => {
             // The group may have been bound, unbound or deleted since the client started.
@@ -112,13 +111,59 @@ pub(super) fn record_call(call: &mut Call, request: &Request) -> Result<Option<O
     Ok(None)
 }
 
-/// Returns true if the topic is new. Only a producer with a Telemetry stream can be asked about transactions.
-pub(super) fn add_produced_topic(state: &mut ClientState, topic: &str) -> bool {
-    let may_add = state.telemetry.is_some() && state.produced_topics.len() < HEARTBEAT_GROUPS_MAX - 1;
-    may_add
-        && validate_topic(topic).is_ok()
-        && !state.produced_topics.contains(topic)
-        && state.produced_topics.insert(topic.to_owned())
+/// Adds a topic that a producer's settings name, if there is room for it.
+pub(super) fn add_produced_topic(state: &mut ClientState, topic: &str) {
+    if state.produced_topics.len() < PRODUCED_TOPICS_MAX && validate_topic(topic).is_ok() {
+        state.produced_topics.entry(topic.to_owned()).or_default();
+    }
+}
+
+/// Lets a producer be asked about its transactions in a topic that its settings need not name. That needs a Telemetry stream.
+fn begin_transaction(
+    context: &Arc<GroupContext>,
+    client: &Arc<GrpcClient>,
+    topic: &str,
+) -> Result<(), Failure> {
+    let now_ms = context.process.uptime_ms();
+    let mut state = client.state.lock();
+    if let Some(used_ms) = state.produced_topics.get_mut(topic) {
+        *used_ms = now_ms;
+        return Ok(());
+    } else if state.telemetry.is_none() || validate_topic(topic).is_err() {
+        return Ok(());
+    }
+    let dropped = (state.produced_topics.len() >= PRODUCED_TOPICS_MAX)
+        .then(|| drop_idle_topic(context, &mut state))
+        .transpose()?;
+    state.produced_topics.insert(topic.to_owned(), now_ms);
+    drop(state);
+    if dropped.is_some() {
+        let header = UnregisterClientHeader {
+            client_id: client.client_id.clone(),
+            producer_group: dropped,
+            consumer_group: None,
+        };
+        leave_groups(context, client.id, &header);
+        let announcement = Command::request(UNREGISTER_CLIENT, header.to_ext());
+        context.mux_sessions.broadcast(&ClientConnection::Grpc(client.clone()), announcement);
+    }
+    register(context, client)
+}
+
+/// Removes the topic without open transactions that a producer has not used for the longest time, and returns it.
+fn drop_idle_topic(context: &GroupContext, state: &mut ClientState) -> Result<String, Failure> {
+    let open = context.broker.transactions().pending_by_group();
+    let idle = state
+        .produced_topics
+        .iter()
+        .filter(|(topic, _)| open.binary_search_by(|(group, _)| str::cmp(group, topic)).is_err());
+    let topic = idle.min_by_key(|(_, used_ms)| **used_ms).map(|(topic, _)| topic.clone()).ok_or_else(|| {
+        Failure::new(Code::TooManyRequests, format!(
+            "{PRODUCED_TOPICS_MAX} topics of this producer have open transactions, which is the limit: end some, or use a second producer"
+        ))
+    })?;
+    state.produced_topics.remove(&topic);
+    Ok(topic)
 }
 
 /// Returns true if the subscription is new or has changed. One that is invalid or too much is left out, which only hides it from
@@ -228,7 +273,7 @@ fn heartbeat_of(client: &GrpcClient) -> Heartbeat {
         client_id: client.client_id.clone(),
         language: client.language,
         version: client.version,
-        producer_groups: state.produced_topics.iter().cloned().collect(),
+        producer_groups: state.produced_topics.keys().cloned().collect(),
         consumers: consumer.collect(),
         // A client whose subscriptions are not known yet leaves those of its group as they are.
         omits_subscriptions: state.subscriptions.is_empty(),

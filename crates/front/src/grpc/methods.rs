@@ -72,6 +72,10 @@ pub(super) fn spec_of(method: Method) -> MethodSpec {
 /// Runs the handler of a request whose caller has the rights for it. Each future is boxed, so that a waiting receive is not as large
 /// as the largest of them.
 pub(super) fn handle<'a>(call: &'a Call, request: &'a Request) -> BoxFuture<'a, CallResult> {
+    let replica = &call.context.replica;
+    if replica.is_returning() && !matches!(request, Request::QueryRoute(_) | Request::QueryAssignment(_)) {
+        return replica.wait_for_return().then(|()| handle(call, request)).boxed();
+    }
     let ready = |result| std::future::ready(result).boxed();
     match request {
         Request::QueryRoute(request) => routes::query_route(call, request).boxed(),

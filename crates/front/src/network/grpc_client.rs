@@ -3,7 +3,7 @@
 //! Members send such commands to each other as remoting requests. This member turns them into commands of the client's Telemetry
 //! stream.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -61,8 +61,8 @@ pub(crate) struct GrpcClient {
 #[derive(Default)]
 pub(crate) struct ClientState {
     pub(crate) telemetry: Option<TelemetrySender>,
-    /// The topics about whose transactions the client can be asked.
-    pub(crate) produced_topics: BTreeSet<String>,
+    /// The topics about whose transactions the client can be asked, each with the uptime in ms at its last transaction.
+    pub(crate) produced_topics: BTreeMap<String, u64>,
     /// The consumer's group and its kind.
     pub(crate) consumer: Option<(String, ConsumeType)>,
     /// The type that a consumer's settings name.
@@ -150,7 +150,7 @@ impl GrpcClient {
         let message = stored_message(&command.body);
         // The client has proved its right for these topics only.
         let is_own = |message: &pb::Message| {
-            self.state.lock().produced_topics.contains(raftmq_grpc::name_of(&message.topic))
+            self.state.lock().produced_topics.contains_key(raftmq_grpc::name_of(&message.topic))
         };
         let Some(message) = message.filter(is_own) else { return false };
         let transaction_id =

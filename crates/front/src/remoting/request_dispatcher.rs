@@ -61,6 +61,10 @@ impl RequestDispatcher {
         if spec.is_err() {
             log_question_for_name_server(command, self.channel.peer);
         }
+        if self.context.replica.is_returning() && spec.as_ref().is_ok_and(|spec| spec.waits_for_return()) {
+            self.finish(sends);
+            Box::pin(self.context.replica.wait_for_return()).await;
+        }
         let mut caller = None;
         if let Some(access) = self.context.enforced_access() {
             match self.authorize(access, &spec, command, sends).await {

@@ -130,6 +130,13 @@ impl RequestSpec {
         !self.stores_messages() && !changes_users && !OVERWRITING_CODES.contains(&self.code)
     }
 
+    /// Returns true if a broker group that was away has to know the cluster's lanes and readers for this request.
+    pub(crate) fn waits_for_return(&self) -> bool {
+        use ProtectedResource::{GroupAndPoppedTopic, GroupAndTopic};
+        matches!(self.permission.0, SentTopic | GroupAndTopic | GroupAndPoppedTopic)
+            || self.code == HEART_BEAT
+    }
+
     /// Returns true if the request adds messages to the log each time that it runs.
     pub(crate) fn stores_messages(&self) -> bool {
         self.permission.0 == SentTopic || matches!(self.handler, Handler::SendBack)

@@ -19,7 +19,7 @@ use crate::network::channel::Channel;
 use crate::remoting::hand_backs::Keeper;
 use crate::remoting::handlers::send_batch::{SendAnswer, SendBatch};
 use crate::remoting::handlers::sending::{
-    SendRejection, convert_send, convert_send_back, create_missing_target,
+    SendRejection, convert_send, convert_send_back, create_missing_target, remove_spent_transaction,
 };
 use crate::remoting::repeated_key::{KeyRun, RepeatedKey};
 use crate::remoting::requests::{Handler, RequestSpec};
@@ -126,12 +126,9 @@ impl SendDispatcher {
         let records = sends.records(&self.context);
         let start = records.end();
         let header = SendBackHeader::decode(command).map_err(Refusal::from)?;
-        match self.context.broker.send_encoder().send_back(&convert_send_back(command, &header), records)? {
-            Some(encoded) => sends.add(&self.context, &self.channel, command, true, &encoded, start),
-            // Retries are disabled for this consumer group, so no copy of the message is stored.
-            None if command.is_oneway() => {}
-            None => self.channel.append(|out| write_result(out, command, Reply::empty())),
-        }
+        let encoded =
+            self.context.broker.send_encoder().send_back(&convert_send_back(command, &header), records)?;
+        sends.add(&self.context, &self.channel, command, true, &encoded, start);
         Ok(())
     }
 
@@ -140,7 +137,8 @@ impl SendDispatcher {
     fn encode_message(&mut self, command: &Command, sends: &mut SendBatch) -> Result<(), SendRejection> {
         let records = sends.records(&self.context);
         let start = records.end();
-        let header = SendHeader::decode(command).map_err(Refusal::from)?;
+        let mut header = SendHeader::decode(command).map_err(Refusal::from)?;
+        remove_spent_transaction(&mut header);
         self.record_producer(&header.producer_group);
         let send = convert_send(&header, &command.body, self.channel.peer);
         let encoded = self.context.broker.send_encoder().encode_send(&mut self.topic, &send, records)?;

@@ -136,5 +136,16 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("pull").len() == 1).await;
     assert_eq!(first_offset(&mut puller, "pull").await, None);
     assert_eq!(end_offset(&mut puller).await, 2, "it gets the message from during the deployment");
+
+    let mut reconnected = f.client().await;
+    let subscriber = ConsumerData {
+        consume_type: ConsumeType::Actively,
+        ..consumer("pull", &[("T", "*", 0), ("U", "*", 0)])
+    };
+    reconnected.call_ok(heartbeat("new", subscriber)).await;
+    let mut first_pull = pull("T", end_offset(&mut reconnected).await, 0, "*");
+    first_pull.ext.set("consumerGroup", "pull").set("queueId", "1").set("sysFlag", "20");
+    let answer = PullResponse::decode(&reconnected.call(first_pull).await).unwrap();
+    assert_eq!(answer.next_begin_offset, 2, "also if it asks for the end over a new connection");
     f.stop().await;
 }

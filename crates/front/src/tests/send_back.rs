@@ -130,7 +130,8 @@ async fn invalid_send_back_is_refused() {
     let offset = f.send_compressed(&mut client).await;
     f.create_group(SubscriptionGroup { retry_queues: 0, ..SubscriptionGroup::new(CONSUMER_GROUP) }).await;
     client.call_ok(send_back(offset, 0)).await;
-    assert!(f.state.topics.get("%RETRY%G").is_none(), "no retry topic exists, and nothing is stored");
+    assert!(f.state.topics.get("%RETRY%G").is_none(), "no retry topic exists");
+    assert_eq!(f.wait_for_records("%DLQ%G", 0, 1).await.view().reconsume_times(), 1);
 
     f.create_group(SubscriptionGroup::new(CONSUMER_GROUP)).await;
     for offset in [-1, i64::MIN, i64::MAX, offset + 1, 1 << 40] {

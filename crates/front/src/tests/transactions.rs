@@ -460,3 +460,45 @@ async fn late_commit_fails_after_its_topic_has_left_and_earlier_decisions_stay_f
     assert_eq!(resend_given_up(&f, 2).await, Ok(false));
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn checks_in_a_burst_count_only_if_a_java_producer_answers() {
+    let f = Fixture::start_configured(with_frequent_checks).await;
+    let mut client = f.client().await;
+    let first = client.call_ok(send_half_message("answered", "")).await;
+    for number in 0..200 {
+        client.call_ok(send_half_message(&number.to_string(), "")).await;
+    }
+    let mut producer = f.client().await;
+    let language = raftmq_remoting::command::language::JAVA;
+    producer.call_ok(Command { language, ..producer_heartbeat("p") }).await;
+    let transactions = f.broker.context.broker.transactions();
+    while count_stored_messages(&f.group, TRANS_CHECK_MAX_TIME_TOPIC) == 0 {
+        if CheckTransactionHeader::decode(&producer.next_request().await).unwrap().queue_offset == 0 {
+            client
+                .call_ok(end_transaction_request(&EndTransactionHeader {
+                    from_check: true,
+                    ..end_header(&first, 0)
+                }))
+                .await;
+        }
+    }
+    assert_eq!(pull_messages(&mut client, TRANS_CHECK_MAX_TIME_TOPIC, 1).await, [b"answered".to_vec()]);
+    let others = transactions.pending_transactions(None, 1, 1000, |_| true).unwrap().items;
+    assert_eq!(others.iter().filter(|half| half.checks == 0).count(), 200);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn committed_message_that_another_producer_passes_on_is_an_ordinary_one() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    for group in ["P", "forwarder"] {
+        let mut send = send_half_message(group, "CLUSTER\u{1}DefaultCluster\u{2}");
+        send.ext.set("a", group);
+        client.call_ok(send).await;
+    }
+    assert_eq!(pull_messages(&mut client, "T", 1).await, [b"forwarder".to_vec()]);
+    assert_eq!(count_stored_messages(&f.group, TRANS_HALF_TOPIC), 1);
+    f.stop().await;
+}

@@ -113,8 +113,7 @@ impl Caller {
         let mut denials =
             user.rules.as_slice().iter().filter(|rule| !rule.allows && !rule.is_default && !user.is_super);
         denials.any(|rule| {
-            rule.resource.to_string().starts_with("Topic:")
-                && actions.iter().any(|action| rule.actions.contains(*action))
+            rule.resource.names_topics() && actions.iter().any(|action| rule.actions.contains(*action))
         })
     }
 

@@ -225,6 +225,7 @@ impl DeliveryControl {
                 {
                     Verdict::Pass
                 }
+                QueueKind::LightQueue if !self.replica.state().groups.has(&group.name) => Verdict::Wait,
                 _ => deferral,
             },
             // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.

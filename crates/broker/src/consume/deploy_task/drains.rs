@@ -1,5 +1,5 @@
 //! Ends a drain with the process to which it applies. A new process can have the client id of the old one, so a process is
-//! known by its connections.
+//! known by its connections to all broker groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -8,9 +8,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::parts::DeployTaskParts;
-use crate::clients::Connection;
+use crate::clients::{Connection, SubscriptionLookup};
+use crate::consume::owed::topics_of;
 use crate::error::Error;
-use crate::metadata::GroupChange;
+use crate::metadata::{DrainProgress, GroupChange};
+use crate::state::short_id;
 
 /// A drain ends if its consumer has not registered with this leader for this long, which covers the interval of heartbeats.
 const UNSEEN_TIME_MAX: Duration = Duration::from_secs(60);
@@ -19,6 +21,7 @@ struct Process {
     /// Empty until the consumer has registered with this leader.
     connections: BTreeSet<SocketAddr>,
     since: Instant,
+    is_connected: bool,
 }
 
 /// The processes that are being drained, by consumer group and client id.
@@ -32,6 +35,19 @@ impl Drains {
         draining.to_vec()
     }
 
+    /// Lets the other broker groups see these drains.
+    pub(super) fn publish<C: Connection>(&self, parts: &DeployTaskParts<'_, C>) {
+        let all = self.0.iter().flat_map(|(group, processes)| {
+            processes.iter().map(move |(id, process)| DrainProgress {
+                group: group.clone(),
+                client_id: id.clone(),
+                is_busy: has_messages(parts, group, id),
+                is_connected: process.is_connected,
+            })
+        });
+        parts.groups.drains.set_own(all.collect());
+    }
+
     pub(super) async fn end_finished<C: Connection>(
         &mut self,
         parts: &DeployTaskParts<'_, C>,
@@ -43,7 +59,7 @@ impl Drains {
         let clients = parts.clients.consumer_clients(name);
         let mut change = GroupChange::new(name);
         for id in group.draining() {
-            let new = || Process { connections: BTreeSet::new(), since: Instant::now() };
+            let new = || Process { connections: BTreeSet::new(), since: Instant::now(), is_connected: false };
             let process = processes.entry(id.to_owned()).or_insert_with(new);
             let present: BTreeSet<_> = clients
                 .iter()
@@ -54,9 +70,11 @@ impl Drains {
                 true => present.is_empty() && process.since.elapsed() >= UNSEEN_TIME_MAX,
                 false => process.connections.is_disjoint(&present),
             };
-            match has_ended {
-                true => change.undrain.push(id.to_owned()),
-                false => process.connections = present,
+            process.is_connected = !has_ended && !present.is_empty();
+            if !has_ended {
+                process.connections = present;
+            } else if !parts.groups.drains.is_elsewhere(name, id, |drain| drain.is_connected) {
+                change.undrain.push(id.to_owned());
             }
         }
         if !change.undrain.is_empty() {
@@ -65,4 +83,26 @@ impl Drains {
         }
         Ok(())
     }
+}
+
+/// Returns true if a consumer has pulled or popped messages that it has not finished.
+pub(super) fn has_messages<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    group: &str,
+    client_id: &str,
+) -> bool {
+    let state = parts.replica.state();
+    let owner = Some(short_id(client_id));
+    let leases = state.pops.of_group(group);
+    let is_unfinished = |topic: &str, queue_id| {
+        parts.traffic.last_pull(group, topic, queue_id).is_some_and(|pull| {
+            parts.clients.client_id(group, pull.connection).as_deref() == Some(client_id)
+                && parts.offsets.get(group, topic, queue_id).unwrap_or(0).cast_signed() < pull.offset
+        })
+    };
+    let mut names = topics_of(parts.replica, group);
+    names.extend(parts.clients.subscribed_topics(group));
+    let mut topics = names.iter().filter_map(|name| state.topics.get(name));
+    leases.iter().any(|(.., leases)| leases.leases().any(|lease| lease.terms.owner == owner))
+        || topics.any(|topic| (0..topic.read_queues).any(|queue_id| is_unfinished(&topic.name, queue_id)))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::drains::Drains;
 use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
@@ -17,6 +17,8 @@ use crate::leader::{LeaderTask, Leadership};
 use crate::state::DEPLOYMENT_FEATURE_LEVEL;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// A new filter begins a round early, so that it is recorded even if its consumer fails at once.
+const ROUND_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The table of broadcasting consumers can be large, so it is read as a whole only at this interval.
 const ROSTER_REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -47,6 +49,7 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                 for group in drains.groups(watch.draining_groups()) {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
+                drains.publish(parts);
                 // A filter that comes and goes during a long round has to be recorded too.
                 for group in releases.groups(parts.replica) {
                     finish(&group, Box::pin(releases.advance(parts, &mut leadership, &group)).await);
@@ -81,7 +84,8 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
             if has_more {
                 tokio::task::yield_now().await;
             } else {
-                sleep(ROUND_INTERVAL).await;
+                sleep(ROUND_PAUSE_MIN).await;
+                let _ = timeout(ROUND_INTERVAL - ROUND_PAUSE_MIN, parts.clients.next_disagreement()).await;
             }
         }
     }

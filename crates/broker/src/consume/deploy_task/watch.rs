@@ -4,28 +4,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
 use super::added_topics::begin_added_topics;
+use super::drains::has_messages;
 use super::filters::{contested_filters, forget_passed_filters, running_flags};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
 use crate::clients::{Audience, Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::offsets::split_into_batches;
-use crate::consume::owed::topics_of;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::replica::Replica;
 use crate::state::{
     ContestedFilter, Departure, Deployment, Deployments, FloorCommand, LIGHT_DEFERRAL_FEATURE_LEVEL,
-    NamedCommand, OffsetCommit, ResetFloors, short_id,
+    NamedCommand, OffsetCommit, ResetFloors, SubscriptionGroup,
 };
 
 /// A consumer has left once it has been away for this long. Before that, it may only be connecting again.
 const ABSENCE_TIME: Duration = Duration::from_secs(5);
-/// A consumer that is being drained has shown its queues by its pulls after this time.
-const DRAIN_TIME_MIN: Duration = Duration::from_secs(2);
+/// A consumer that is being drained has shown its queues by its pulls after this time, and the other broker groups have
+/// reported on it.
+const DRAIN_TIME_MIN: Duration = Duration::from_secs(3);
 /// After this time, it loses its queues even if it has not finished.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -87,7 +89,7 @@ impl Watch {
         &self.draining.1
     }
 
-    /// Brings all entries up to date, unless that was done less than `pause` ago.
+    /// Brings all entries up to date, unless that was done less than `pause` ago and no new disagreement has begun.
     pub(super) async fn update_all<C: Connection>(
         &mut self,
         parts: &DeployTaskParts<'_, C>,
@@ -95,7 +97,7 @@ impl Watch {
         pause: Duration,
         finish: &mut impl FnMut(&str, Result<bool, Error>),
     ) {
-        if self.updated_at.elapsed() >= pause {
+        if parts.clients.next_disagreement().now_or_never().is_some() || self.updated_at.elapsed() >= pause {
             for group in self.groups(parts) {
                 finish(&group, Box::pin(self.update(parts, leadership, &group)).await.map(|()| false));
             }
@@ -116,16 +118,18 @@ impl Watch {
         let is_broadcasting = audience.as_ref().is_some_and(Audience::is_broadcasting);
         let is_contested =
             |audience: &Audience| !contested_filters(&[], &audience.variants, false).is_empty();
-        // Only a stored consumer group can have recorded filters and deferred messages.
-        if parts.replica.is_device_group(name)
-            && parts.replica.group().feature_level() >= LIGHT_DEFERRAL_FEATURE_LEVEL
+        let is_of_device = parts.replica.is_device_group(name)
+            && parts.replica.group().feature_level() >= LIGHT_DEFERRAL_FEATURE_LEVEL;
+        // Only a stored consumer group can have deferred messages. The readers of any other one wait instead.
+        if is_of_device
             && !is_broadcasting
             && audience.as_ref().is_some_and(is_contested)
             && let Err(error) = parts.groups.create_group(name).await
         {
-            tracing::debug!(group = name, %error, "the filters of a device's consumer group cannot be recorded");
+            tracing::debug!(group = name, %error, "a device's consumer group cannot be created");
         }
-        if let Some(group) = state.groups.get(name) {
+        let unstored = || is_of_device.then(|| Arc::new(SubscriptionGroup::new(name)));
+        if let Some(group) = state.groups.get(name).or_else(unstored) {
             let mut clocks =
                 Clocks { earlier: self.since.remove(name).unwrap_or_default(), present: BTreeMap::new() };
             let knows_all = self.inherited.knows_consumers_of(name);
@@ -146,8 +150,10 @@ impl Watch {
             }
             for id in group.draining() {
                 let time = clocks.time_of(Waited::Consumer(id.to_owned()));
-                let has_finished =
-                    time >= DRAIN_TIME_MAX || time >= DRAIN_TIME_MIN && !has_messages(parts, name, id);
+                let has_finished = time >= DRAIN_TIME_MAX
+                    || time >= DRAIN_TIME_MIN
+                        && !has_messages(parts, name, id)
+                        && !parts.groups.drains.is_elsewhere(name, id, |drain| drain.is_busy);
                 after.drained.extend(
                     (has_finished || before.drained.iter().any(|known| known == id)).then(|| id.to_owned()),
                 );
@@ -217,22 +223,4 @@ fn note_departures(
             });
         }
     }
-}
-
-/// Returns true if a consumer has pulled or popped messages that it has not finished.
-fn has_messages<C: Connection>(parts: &DeployTaskParts<'_, C>, group: &str, client_id: &str) -> bool {
-    let state = parts.replica.state();
-    let owner = Some(short_id(client_id));
-    let leases = state.pops.of_group(group);
-    let is_unfinished = |topic: &str, queue_id| {
-        parts.traffic.last_pull(group, topic, queue_id).is_some_and(|pull| {
-            parts.clients.client_id(group, pull.connection).as_deref() == Some(client_id)
-                && parts.offsets.get(group, topic, queue_id).unwrap_or(0).cast_signed() < pull.offset
-        })
-    };
-    let mut names = topics_of(parts.replica, group);
-    names.extend(parts.clients.subscribed_topics(group));
-    let mut topics = names.iter().filter_map(|name| state.topics.get(name));
-    leases.iter().any(|(.., leases)| leases.leases().any(|lease| lease.terms.owner == owner))
-        || topics.any(|topic| (0..topic.read_queues).any(|queue_id| is_unfinished(&topic.name, queue_id)))
 }

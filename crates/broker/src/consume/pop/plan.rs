@@ -553,24 +553,27 @@ impl<'a> SubscriptionPlan<'a> {
         // A simple consumer asks its topics and broker groups in turn, so its first receive here can come minutes after its start.
         let age = self.sources.delivery_control.subscriptions.subscription_age(self.group, &topic.name);
         let subscribed_ms = age.map(|age| replica.group().clock().now_ms() - age.as_millis() as i64);
-        let first_offset = |queue_id: u32| {
+        let near_end = |queue_id: u32| {
             let (min, max) = queues.offset_bounds(&topic.name, queue_id);
+            let since =
+                subscribed_ms.map(|ms| queues.offset_at_time(&topic.name, queue_id, ms, Boundary::Lower));
+            let unseen = queues.first_unseen_offset(self.group, &topic.name, queue_id.cast_signed());
+            Ok::<_, Error>(
+                since.transpose()?.into_iter().chain(unseen).fold(max.saturating_sub(1), u64::min).max(min),
+            )
+        };
+        let first_offset = |queue_id: u32| {
             let offset = match start {
                 StartAt::Last { memory_bytes } if is_topic_new => {
                     let queue = queues.new_group_queue(&topic.name, queue_id.cast_signed());
-                    initial_offset(queue, memory_bytes).unwrap_or_else(|| {
-                        let since = subscribed_ms.and_then(|ms| {
-                            queues.offset_at_time(&topic.name, queue_id, ms, Boundary::Lower).ok()
-                        });
-                        since.unwrap_or(max).min(max.saturating_sub(1)).max(min)
-                    })
+                    initial_offset(queue, memory_bytes).map_or_else(|| near_end(queue_id), Ok)?
                 }
-                _ => min,
+                _ => queues.offset_bounds(&topic.name, queue_id).0,
             };
             let offset = queues.lane_start(self.group, &topic.name, queue_id).unwrap_or(offset);
-            OffsetCommit { group: self.group.to_owned(), topic: topic.name.clone(), queue_id, offset }
+            Ok(OffsetCommit { group: self.group.to_owned(), topic: topic.name.clone(), queue_id, offset })
         };
-        let commits: Vec<_> = new.into_iter().map(first_offset).collect();
+        let commits = new.into_iter().map(first_offset).collect::<Result<Vec<_>, Error>>()?;
         offsets.check_offset_limit(&commits)?;
         let offsets: Vec<_> = commits.iter().map(|commit| (commit.queue_id, commit.offset)).collect();
         self.cursors.extend(

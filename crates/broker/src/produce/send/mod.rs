@@ -121,12 +121,12 @@ impl SendEncoder {
     }
 
     /// Checks a message that a consumer sends back and appends the record for its retry or dead letter topic.
-    /// Returns `None` if the group is configured with zero retry queues. Writes nothing on an error.
+    /// Writes nothing on an error.
     pub fn send_back(
         &self,
         send_back: &SendBack<'_>,
         out: &mut RecordBuffer,
-    ) -> Result<Option<EncodedSend>, SendError> {
+    ) -> Result<EncodedSend, SendError> {
         send_back::encode_send_back(&self.settings, &self.replica, send_back, out)
     }
 

@@ -43,35 +43,28 @@ pub struct SendBack<'a> {
     pub max_reconsume_times: Option<i32>,
 }
 
-/// Checks the request and appends the record for the retry or dead letter topic. Returns `None` if the group is configured with
-/// zero retry queues. Writes nothing on an error.
+/// Checks the request and appends the record for the retry or dead letter topic. Writes nothing on an error.
 pub(super) fn encode_send_back(
     settings: &SendSettings,
     replica: &Replica,
     send_back: &SendBack<'_>,
     out: &mut RecordBuffer,
-) -> Result<Option<EncodedSend>, SendError> {
+) -> Result<EncodedSend, SendError> {
     let state = replica.state();
     let group = existing_group(state, send_back.group)?;
     // A retiring broker group takes the retries of its own messages, and hands them over.
     if settings.dynamic_config.current().permission & perm::WRITE == 0 && state.handover.change().is_none() {
         return Err(Error::Forbidden("sending").into());
     }
-    if group.retry_queues == 0 {
-        return Ok(None);
-    }
-    let retry_queue = retry_queue(settings, state, &group)?;
+    let retry_queue = (group.retry_queues > 0).then(|| retry_queue(settings, state, &group)).transpose()?;
     let found = u64::try_from(send_back.offset).ok().and_then(|offset| record_at(replica, offset));
     let lost_error = || Error::MessageNotFound(send_back.offset);
     let slice = found.ok_or_else(lost_error)?;
     let record = RecordView::parse(&slice).map_err(|_| lost_error())?;
-    let redirect = if is_dead_letter(&group, send_back, &record) {
-        if state.topics.get(&dlq_topic(&group.name)).is_none() {
-            return Err(SendError::Missing(MissingTarget::DeadLetters(send_back.group.to_owned())));
-        }
-        dead_letter_redirect(&group.name, &record)
-    } else {
-        retry_redirect(settings, &group.name, retry_queue, send_back, &record)
+    let redirect = match retry_queue.filter(|_| !is_dead_letter(&group, send_back, &record)) {
+        Some(queue_id) => retry_redirect(settings, &group.name, queue_id, send_back, &record),
+        None if state.topics.has(&dlq_topic(&group.name)) => dead_letter_redirect(&group.name, &record),
+        None => return Err(SendError::Missing(MissingTarget::DeadLetters(send_back.group.to_owned()))),
     };
     let reconsume_times = record.reconsume_times().saturating_add(1);
     let parts = RecordParts { reconsume_times, ..copied_parts(&record, settings.store_host) };
@@ -80,7 +73,7 @@ pub(super) fn encode_send_back(
     // A consumer can give its retry any origin, and each name would get a counter.
     let topic = Some(origin_topic(&record)).filter(|topic| state.topics.has(topic)).unwrap_or(record.topic());
     settings.traffic.add(topic, record.queue_id().cast_unsigned(), TrafficKind::SentBack(&group.name), one);
-    Ok(Some(encoded))
+    Ok(encoded)
 }
 
 /// Selects the next queue of the group's retry topic.

@@ -9,9 +9,10 @@ use bytes::BytesMut;
 use raftmq_message::topic::TRANS_HALF_TOPIC;
 use raftmq_store::LogSlice;
 
-use super::plan::DueCheck;
+use super::plan::{DueCheck, SentCheck};
 use super::records::HalfMessage;
 use super::service::Transactions;
+use crate::limits::PENDING_END_TRANSACTIONS_MAX;
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 
@@ -77,9 +78,12 @@ impl Transactions {
         Some(self.threads.run(read).await.unwrap_or_default())
     }
 
-    /// Counts a check that was sent to a producer. `queue_offset` names its half message.
-    pub fn count_sent_check(&self, queue_offset: u64) {
-        self.planner.sent_checks.lock().insert(queue_offset);
+    /// Counts a check that was sent to a producer, unless it may have been dropped there. `queue_offset` names its half message.
+    pub fn count_sent_check(&self, queue_offset: u64, sent: SentCheck) {
+        let mut checks = self.planner.sent_checks.lock();
+        if checks.len() < PENDING_END_TRANSACTIONS_MAX {
+            checks.entry(queue_offset).and_modify(|known| *known = sent.max(*known)).or_insert(sent);
+        }
         self.wake.notify_one();
     }
 }

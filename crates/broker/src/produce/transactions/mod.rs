@@ -45,6 +45,7 @@ mod service;
 pub use checks::{CheckMessage, TransactionCheck};
 pub use end_transaction::EndTransaction;
 pub(crate) use half_message_limit::HalfMessageLimit;
+pub use plan::SentCheck;
 pub(crate) use queries::OpenTransactions;
 pub use queries::{PendingTransaction, PendingTransactions};
 pub(crate) use records::HALF_MESSAGE_GROWTH_BYTES_MAX;

@@ -66,6 +66,11 @@ impl PendingHalfMessage {
         self.checks.wrapping_add(self.unsent_checks).wrapping_add(1)
     }
 
+    /// Returns true if the last try to ask a producer has not been counted.
+    pub(super) fn is_being_asked(&self) -> bool {
+        self.unsent_checks > 0
+    }
+
     /// Returns true if the transaction is to be discarded instead of checked.
     ///
     /// Age alone is not enough, because the broker group itself may have been down. The tries give producers time to reconnect.
@@ -166,6 +171,11 @@ impl PendingHalfMessages {
     /// Returns the name of a half message's producer group.
     pub(super) fn group(&self, half: &PendingHalfMessage) -> Arc<str> {
         self.groups.entries[half.group as usize].0.clone()
+    }
+
+    /// Returns the number of pending half messages that have the same producer group as this one.
+    pub(super) fn count_in_group(&self, half: &PendingHalfMessage) -> u64 {
+        self.groups.entries[half.group as usize].1
     }
 
     /// Returns the number of pending half messages by producer group.

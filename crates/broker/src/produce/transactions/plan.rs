@@ -5,7 +5,7 @@
 //! the outcome. A *request* is a producer's or operator's request to commit or roll back. The first request for a discarded
 //! half message decides it *late*.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,9 +109,22 @@ pub(super) struct TransactionPlanner {
     pub(super) store_host: SocketAddr,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) search: Arc<MessageSearch>,
-    /// The queue offsets of the half messages whose checks were sent, and are not in an entry yet.
-    pub(super) sent_checks: Arc<Mutex<BTreeSet<u64>>>,
+    /// The checks that were sent and are not in an entry yet, by the queue offsets of their half messages.
+    pub(super) sent_checks: Arc<Mutex<BTreeMap<u64, SentCheck>>>,
 }
+
+/// What is known about the arrival of a check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SentCheck {
+    /// The producer drops checks while 2,000 are waiting, and answers each of the others, as Java's remoting client does.
+    Droppable,
+    /// The producer has answered that it does not know the outcome of the half message at this physical offset.
+    Answered(u64),
+    Delivered,
+}
+
+/// With up to this many open transactions, even all their checks cannot fill a producer's queue.
+const UNANSWERED_TRANSACTIONS_MAX: u64 = 128;
 
 /// Result of adding a valid request to the plan.
 enum EndTransactionOutcome {
@@ -310,9 +323,21 @@ impl PlanBuilder<'_> {
     /// Records the checks that were sent to producers, unless their transactions have ended since.
     fn add_sent_checks(&mut self) {
         while self.fits(0) {
-            let Some(offset) = self.planner.sent_checks.lock().pop_first() else { break };
-            let pending = self.transaction_state.lock().pending.get(offset).copied();
-            if let Some(PendingHalfMessage { physical_offset, .. }) = pending {
+            let Some((offset, sent)) = self.planner.sent_checks.lock().pop_first() else { break };
+            let checked = {
+                let pending = &self.transaction_state.lock().pending;
+                pending.get(offset).copied().filter(|half| {
+                    half.is_being_asked()
+                        && match sent {
+                            SentCheck::Droppable => {
+                                pending.count_in_group(half) <= UNANSWERED_TRANSACTIONS_MAX
+                            }
+                            SentCheck::Answered(physical_offset) => physical_offset == half.physical_offset,
+                            SentCheck::Delivered => true,
+                        }
+                })
+            };
+            if let Some(PendingHalfMessage { physical_offset, .. }) = checked {
                 self.reserve(OpKind::Checked, ListedHalf { offset, physical_offset });
             }
         }

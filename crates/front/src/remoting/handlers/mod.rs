@@ -8,6 +8,7 @@
 //! | `call_consumer` | operators' requests that only a consumer can answer |
 //! | `child_records` | records as the readers of light queues and lite topics need them |
 //! | `cleaning` | immediate removal of expired data |
+//! | `starts` | where a consumer without an offset starts |
 //! | `denied_topics` | the topics that the reader of a light queue must not get |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
@@ -55,6 +56,7 @@ mod rewinds;
 pub(crate) mod runtime_info;
 pub(crate) mod send_batch;
 pub(crate) mod sending;
+mod starts;
 mod store_hosts;
 pub(crate) mod subscription_refresh;
 pub(crate) mod topic_config;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftmq_broker::queue::QueueKind;
-use raftmq_message::topic::{is_retry_queue, is_system_group};
+use raftmq_message::topic::is_system_group;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{
@@ -17,8 +17,9 @@ use crate::group::late_starts::{LateStart, Starter};
 use crate::network::channel::Channel;
 use crate::network::resumed_queues::QueueKey;
 use crate::remoting::handlers::rewinds::{DoubtedPosition, is_of_first_deliveries};
+use crate::remoting::handlers::starts::start_offset;
 use crate::reply::{HandlerResult, Refusal, Reply};
-use raftmq_broker::consume::offsets::{CommitOutcome, initial_offset};
+use raftmq_broker::consume::offsets::CommitOutcome;
 use raftmq_broker::consume::owed::is_bound;
 use raftmq_broker::names::check_group_name;
 use raftmq_broker::queue::reader::QueueReader;
@@ -65,34 +66,6 @@ pub(crate) async fn query_consumer_offset(
         },
         offset_reply,
     )
-}
-
-/// Returns the offset at which a consumer starts in a queue in which its group has none, or `None` to leave that to the consumer.
-/// May block on the disk.
-fn start_offset(context: &GroupContext, connection: u64, header: &QueryConsumerOffsetHeader) -> Option<u64> {
-    let QueryConsumerOffsetHeader { consumer_group: group, topic, queue_id, .. } = header;
-    let queues = context.broker.queues();
-    let clients = context.broker.clients();
-    let id = queues.existing_queue_id(topic, *queue_id)?;
-    let first = queues.lane_start(group, topic, id).or_else(|| {
-        initial_offset(queues.new_group_queue(topic, *queue_id), context.process.world.memory_bytes)
-    });
-    if first.is_some() || is_retry_queue(topic) {
-        return first;
-    }
-    let since_deployment = clients.added_topic_age(group, topic).map(|age| {
-        let since_ms = context.replica.group().clock().now_ms() - age.as_millis() as i64;
-        queues.offset_at_time(topic, id, since_ms, Boundary::Lower).unwrap_or(0)
-    });
-    let owed =
-        queues.first_unseen_offset(group, topic, *queue_id).into_iter().chain(since_deployment).min()?;
-    // A consumer that does not start at the end may also want the messages before the first owed one.
-    if owed <= queues.offset_bounds(topic, id).0 || clients.starts_at_queue_end(group, topic) {
-        return Some(owed);
-    }
-    let start = LateStart { group: group.to_string(), offset: owed };
-    context.late_starts.offer(Starter { connection, topic, queue_id: *queue_id }, start);
-    None
 }
 
 /// Handles request 15: commits a group's offset for a queue. The offset is recorded before this function returns, so that
@@ -182,8 +155,8 @@ pub(crate) async fn max_offset(
     context.replica.wait_until_visible().await;
     context.leader_term()?;
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
-    let late_start = context.late_starts.take(Starter { connection: channel.id, topic: &topic, queue_id });
-    let start = late_start.and_then(|LateStart { group, offset }| {
+    let starter = Starter { connection: channel.id, topic: &topic, queue_id };
+    let start = context.late_starts.take(starter).and_then(|LateStart { group, offset }| {
         let id = queue_id.cast_unsigned();
         // Once the consumer reads the queue, its query for the end has another purpose.
         let is_starting = context
@@ -194,6 +167,7 @@ pub(crate) async fn max_offset(
         is_starting.then(|| context.broker.offsets().get(&group, &topic, id).unwrap_or(offset))
     });
     let end = start.unwrap_or_else(|| queue_bounds(context, &topic, queue_id).1);
+    context.late_starts.note_end(starter, end);
     if let Ok(queue_id) = u32::try_from(queue_id) {
         context.broker.note_offset_query(channel.id, &topic, queue_id, end);
     }

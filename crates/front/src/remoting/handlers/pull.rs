@@ -16,6 +16,7 @@ use raftmq_remoting::header::{PullHeader, PullResponse, pull_flag};
 use raftmq_remoting::{Command, Serialization};
 
 use crate::group::group_context::GroupContext;
+use crate::group::late_starts::Starter;
 use crate::group::waiting_reads::pull_within_share;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
@@ -23,6 +24,7 @@ use crate::network::shares::{Budget, Claim};
 use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::denied_topics::denied_topics;
 use crate::remoting::handlers::rewinds::{DoubtedPosition, former_position};
+use crate::remoting::handlers::starts::restart_of_first_pull;
 use crate::remoting::handlers::store_hosts::{name_store_host, replace_former_hosts};
 use crate::reply::{Refusal, RefusalReason};
 
@@ -71,6 +73,17 @@ pub(crate) async fn serve_pull(
 ) -> Result<(), Refusal> {
     let mut header = PullHeader::decode(command)?;
     let PullHeader { consumer_group, topic, queue_id, .. } = &header;
+    let starter = Starter { connection: channel.id, topic, queue_id: *queue_id };
+    if context.late_starts.is_at_end(starter, header.queue_offset.cast_unsigned()) {
+        before_waiting();
+        if let Some(offset) = Box::pin(restart_of_first_pull(context, starter, &header)).await? {
+            let remark = "the consumer is owed earlier messages";
+            channel.append(|out| {
+                write_retry_reply(out, command.opaque, command.serialization, offset.cast_signed(), remark)
+            });
+            return Ok(());
+        }
+    }
     if let Some(position) = DoubtedPosition::of(context, channel, command, consumer_group, topic, *queue_id)
         && context.leader_term().is_ok()
         && let Some(offset) = position.check_pull(&mut header)

@@ -7,6 +7,8 @@ use raftmq_broker::metadata::TopicToCreate;
 use raftmq_broker::produce::send::{
     EncodedSend, MissingTarget, RecordBuffer, SendBack, SendError, SendRequest,
 };
+use raftmq_message::properties::{self, names};
+use raftmq_message::record::sys_flag;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
 
@@ -59,6 +61,22 @@ pub(crate) fn convert_send<'a>(
         is_batch: header.batch,
         body,
         born_host,
+    }
+}
+
+/// Makes an ordinary message of a committed one that a consumer passes on. Clients flag it as a half message again, because it
+/// still has the properties of its transaction, and its first producer would be asked about a message that it has never sent.
+pub(crate) fn remove_spent_transaction(header: &mut SendHeader<'_>) {
+    if header.sys_flag & sys_flag::TRANSACTION_PREPARED == 0 {
+        return;
+    }
+    // A new transaction names its own producer group, and only a received message names a cluster.
+    if let [Some(group), Some(_)] = properties::get_each(&header.properties, [names::PGROUP, names::CLUSTER])
+        && group != header.producer_group
+    {
+        header.sys_flag &= !sys_flag::TRANSACTION_MASK;
+        header.properties =
+            properties::remove_all(&header.properties, &[names::TRAN_MSG, names::PGROUP]).into();
     }
 }
 

@@ -1,6 +1,6 @@
 //! Handles the commits and rollbacks of transactional messages.
 
-use raftmq_broker::produce::transactions::EndTransaction;
+use raftmq_broker::produce::transactions::{EndTransaction, SentCheck};
 use raftmq_message::record::sys_flag;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::EndTransactionHeader;
@@ -22,7 +22,13 @@ pub(crate) fn end_transaction(
         // The producer does not know the outcome yet and will be asked later.
         _ => None,
     };
-    let EndTransactionHeader { producer_group, queue_offset, physical_offset, .. } = header;
+    let EndTransactionHeader { producer_group, queue_offset, physical_offset, from_check, .. } = header;
+    if from_check && is_commit.is_none() {
+        context.broker.transactions().count_sent_check(
+            queue_offset.cast_unsigned(),
+            SentCheck::Answered(physical_offset.cast_unsigned()),
+        );
+    }
     let end = |is_commit| {
         let end = EndTransaction { group: Some(producer_group), queue_offset, physical_offset, is_commit };
         context.broker.transactions().end_transaction(end)

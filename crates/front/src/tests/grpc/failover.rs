@@ -249,3 +249,17 @@ async fn producer_of_a_follower_is_asked_about_its_transaction() {
     assert_eq!(client.receive_one().await.body, "half");
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn producer_with_too_many_topics_is_asked_about_its_transaction() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let frequent = [("transactionTimeOut", "100"), ("transactionCheckInterval", "200")];
+    cluster.members[leader].0.change_settings(&frequent).await.unwrap();
+    let client = GrpcClient::connect(&cluster.members[follower].0, "p").await;
+    let topics = (0..1100).map(|number| Resource::named(format!("Old{number}"))).collect();
+    let publishing = pb::settings::PubSub::Publishing(pb::Publishing { topics, ..Default::default() });
+    let (mut telemetry, _) = client.open_telemetry(pb::ClientType::Producer, publishing).await;
+    client.send(message("half", |system| system.set_message_type(pb::MessageType::Transaction))).await;
+    assert!(matches!(telemetry.next().await, Telemetry::RecoverOrphanedTransactionCommand(_)));
+    cluster.stop().await;
+}

@@ -498,3 +498,21 @@ async fn first_pop_in_an_old_topic_gets_all_that_has_arrived_since_the_subscript
     assert_eq!(bodies(&client.pop(PopHeader { init_mode: 1, ..pop_of(32) }).await), ["a", "b", "c"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reader_of_a_light_queue_waits_after_a_rollback_if_its_group_cannot_be_created() {
+    const GROUP: &str = "%LMQ%shop";
+    const QUEUE: &str = "%LMQ%till";
+    let (f, mut producer) = start_with(&["plain"]).await;
+    f.broker.change_settings(&[("autoCreateSubscriptionGroup", "false")]).await.unwrap();
+    producer.call_ok(send_with(&format!("TAGS=refund;INNER_MULTI_DISPATCH={QUEUE};"), "refund")).await;
+    let mut old = Puller::push(&f, GROUP, "old", &[(QUEUE, "paid")]).await;
+    let new = Puller::push(&f, GROUP, "new", &[(QUEUE, "paid || refund")]).await;
+    f.wait_until(|f| f.state.deployments.has(GROUP)).await;
+    drop(new);
+    f.wait_until(has_departed).await;
+    assert_eq!(old.pull(QUEUE, 0, 0).await, (vec![], 0));
+    let mut new = Puller::push(&f, GROUP, "new", &[(QUEUE, "paid || refund")]).await;
+    assert_eq!(new.collect(QUEUE, 0, 1).await, ["refund"]);
+    f.stop().await;
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use raftmq_api::{CreateTopic, GetTopic, Problem, Topic, TopicConfig};
+use raftmq_cluster::Shapes;
 use raftmq_cluster::call::{AddedQueues, Call, TopicShape};
 use raftmq_cluster::fan_out::FanOut;
 use serde_json::Value;
@@ -27,10 +28,8 @@ pub(super) async fn add_readers(
 ) -> Result<(), Problem> {
     let parts =
         fan_out.execute::<BTreeMap<String, TopicShape>>(None, Call::Shapes(vec![topic.to_owned()])).await?;
-    let shapes = parts.into_iter().flat_map(|(_, shapes)| shapes.into_values());
-    let Some(shape) =
-        shapes.filter(|shape| !shape.readers.is_empty()).max_by_key(|shape| shape.readers.len())
-    else {
+    let shapes = parts.into_iter().filter_map(|(broker, mut shapes)| Some((broker, shapes.remove(topic)?)));
+    let Some(shape) = Shapes(shapes.collect()).merged().filter(|shape| !shape.readers.is_empty()) else {
         return Ok(());
     };
     for broker in brokers {

@@ -46,9 +46,15 @@ impl LocalMember {
         let behind = commits.filter(|OffsetCommit { topic, queue_id, .. }| {
             self.state().topics.get(topic).is_some_and(|topic| is_selected(&topic, *queue_id))
                 && self.is_application_topic(topic)
-                && self.backlog(group, topic, *queue_id).lag() > 0
+                && self.is_behind(group, topic, *queue_id)
         });
         BTreeSet::from_iter(behind.map(|commit| commit.topic)).into_iter().collect()
+    }
+
+    /// Returns true if a group has unconsumed messages in a queue that it may want.
+    pub(super) fn is_behind(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+        let backlog = self.backlog(group, topic, queue_id);
+        backlog.lag() > self.broker().unwanted_tail(group, topic, &backlog)
     }
 
     pub(super) fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {

@@ -113,8 +113,8 @@ impl LocalMember {
                     Box::pin(self.ask(leader, query.to_command())).await.and_then(|answer| answer.result)
                 }
                 None if matches!(query, Call::Remains) => json_of(Box::pin(self.remains()).await),
-                // Logins must not wait for slow queries either.
-                None if matches!(query, Call::Records(_)) => self.query(query),
+                // Logins and returning broker groups must not wait for slow queries either.
+                None if matches!(query, Call::Records(_) | Call::Consumers(_)) => self.query(query),
                 None => self.on_thread(move |member| member.query(query)).await,
             },
         };
@@ -145,6 +145,9 @@ impl LocalMember {
             Call::Membership => return json_of(self.membership()),
             Call::NodeRecord => return Ok(json!((self.node.node_id, &self.node.record))),
             Call::Records(query) => return json_of(page_of(&Member(Arc::new(self.clone())), &query)),
+            Call::Consumers(query) => {
+                return json_of(self.broker().consumer_report(&query).map_err(local::problem_of));
+            }
             Call::UsedLanes => return json_of(self.used_lanes()),
             Call::Followed => return json_of(self.followed_revision()),
             Call::UserChanges { after, needs_leader } => {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use raftmq_access::AclKey;
 use raftmq_api::{Problem, ProblemKind, Request, tr};
+use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
-use raftmq_broker::metadata::UnusedLanes;
+use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::state::{Barrier, RoutePhase, Stage, Subject, perm};
 use raftmq_cluster::call::{Answer, Call, MemberReport};
@@ -55,6 +56,10 @@ impl MemberPort for LocalMember {
 
     fn unused_lanes(&self) -> &UnusedLanes {
         &self.broker().consumer_groups().unused_lanes
+    }
+
+    fn drains(&self) -> &DrainBoard {
+        &self.broker().consumer_groups().drains
     }
 
     fn key(&self) -> Option<&AclKey> {
@@ -153,6 +158,10 @@ impl MemberPort for LocalMember {
         readers: Vec<(String, RoutePhase)>,
     ) -> Outcome<'a, ()> {
         Box::pin(Self::release_readers(self, barrier, readers))
+    }
+
+    fn await_readers(&self, others: OtherReaders) -> Outcome<'_, ()> {
+        Box::pin(async move { self.broker().await_readers(&others).await.map_err(problem_of) })
     }
 
     fn end_handover(&self) -> Outcome<'_, ()> {

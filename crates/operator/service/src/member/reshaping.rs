@@ -230,8 +230,7 @@ impl LocalMember {
         let lags = |group: &String| {
             !is_bound(group)
                 && (topic.write_queues..topic.read_queues)
-                    .map(|queue| self.backlog(group, &topic.name, queue))
-                    .any(|backlog| backlog.lag() > self.broker().unwanted_tail(group, &topic.name, &backlog))
+                    .any(|queue| self.is_behind(group, &topic.name, queue))
         };
         self.broker().readers_of(&topic.name).into_iter().find(lags)
     }

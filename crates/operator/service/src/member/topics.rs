@@ -9,6 +9,8 @@ use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::retain::deletion::TopicDeletion;
 use raftmq_broker::state;
 use raftmq_broker::state::perm;
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
 use raftmq_message::topic::{is_dead_letter_queue, is_retry_or_dead_letter_queue};
 
 use super::backlog::Backlog;
@@ -239,8 +241,8 @@ impl LocalMember {
         self.server.delete_topic(deletion).await.map_err(problem_by_reason)
     }
 
-    /// Returns true if a consumer group has consumers, or a topic has messages from after this time. A message whose time cannot be
-    /// read counts as new. May block on the disk.
+    /// Returns true if a consumer group has consumers, or a topic has messages that were sent after this time. A message that
+    /// cannot be read counts as new. May block on the disk.
     pub(super) fn is_used_since(&self, state::Subject { kind, name }: &state::Subject, time_ms: i64) -> bool {
         if *kind == state::SubjectKind::Group {
             return !self.broker().clients().consumer_clients(name).is_empty();
@@ -250,8 +252,26 @@ impl LocalMember {
         let stored = self.broker().replica().store().queues_of(name).into_keys();
         (0..queues).chain(stored.filter(|queue| *queue >= queues)).any(|queue| {
             let (min, max) = lookup.offset_bounds(name, queue);
-            min < max
-                && lookup.store_time_at(name, queue, max - 1).is_none_or(|stored_ms| stored_ms > time_ms)
+            let is_later = |offset: &u64| {
+                lookup.store_time_at(name, queue, *offset).is_none_or(|stored_ms| stored_ms > time_ms)
+            };
+            (min..max).rev().take_while(is_later).any(|offset| {
+                let record = self.record(name, queue, offset).ok();
+                record
+                    .and_then(|record| sent_ms(&RecordView::parse(&record).ok()?))
+                    .is_none_or(|ms| ms > time_ms)
+            })
         })
+    }
+}
+
+/// Returns the time at which a message was sent. A delayed or transactional one enters its queue later.
+fn sent_ms(record: &RecordView<'_>) -> Option<i64> {
+    match record.property(names::TIMER_ENQUEUE_MS) {
+        Some(ms) => ms.parse().ok(),
+        None if record.property(names::REAL_TOPIC).is_some() || record.prepared_transaction_offset() > 0 => {
+            Some(record.born_timestamp_ms())
+        }
+        None => Some(record.store_timestamp_ms()),
     }
 }

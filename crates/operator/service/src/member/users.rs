@@ -260,16 +260,6 @@ pub(super) fn problem_of_change(error: UserChangeError) -> Problem {
     }
 }
 
-fn parse_rule(text: &str, allows: bool) -> Result<Rule, String> {
-    let (resource, actions) = text
-        .split_once('=')
-        .ok_or("cannot read a rule: a rule has the form RESOURCE=ACTIONS, such as Topic:orders=Pub,Sub")?;
-    Ok(Rule {
-        allows,
-        ..Rule::allowing(ResourcePattern::parse(resource)?, Actions::parse(actions.split(','))?)
-    })
-}
-
 /// Returns the changes of a user's rules, in their order.
 fn rule_parts(put: &PutUser) -> Result<Vec<UserPart>, String> {
     let revoked =
@@ -277,7 +267,7 @@ fn rule_parts(put: &PutUser) -> Result<Vec<UserPart>, String> {
     let mut parts = revoked.collect::<Result<Vec<_>, String>>()?;
     let given = [(&put.allow, true), (&put.deny, false)].into_iter();
     let mut rules = given
-        .flat_map(|(texts, allows)| texts.iter().map(move |text| parse_rule(text, allows)))
+        .flat_map(|(texts, allows)| texts.iter().map(move |text| Rule::parse(text, allows)))
         .collect::<Result<Vec<_>, _>>()?;
     if let Some(role) = put.role {
         let cluster = ResourcePattern::parse("Cluster:*")?;

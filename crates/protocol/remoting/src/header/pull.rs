@@ -14,6 +14,8 @@ pub mod pull_flag {
     pub const SUSPEND: i32 = 2;
     /// `subscription` has the filter expression.
     pub const SUBSCRIPTION: i32 = 4;
+    /// The pull is from Java's `DefaultLitePullConsumer`.
+    pub const LITE_PULL: i32 = 16;
 }
 
 #[derive(Debug, Clone, PartialEq)]

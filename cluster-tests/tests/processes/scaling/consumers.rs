@@ -1,0 +1,216 @@
+//! Consumers that one broker group knows, and another one has missed.
+
+use bytes::BytesMut;
+use raftmq_cluster_tests::attack::receive_reply;
+use raftmq_message::RecordIter;
+use raftmq_remoting::Command as Frame;
+
+use super::*;
+
+/// A client of the topic Sales, which has one queue on each broker group.
+struct Client {
+    stream: TcpStream,
+    input: BytesMut,
+}
+
+impl Client {
+    fn connect(address: SocketAddr) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        Self { stream, input: BytesMut::new() }
+    }
+
+    fn of_a(cluster: &Cluster) -> Self {
+        Self::connect(cluster.client_address(1, 10_911))
+    }
+
+    fn of_b(cluster: &Cluster) -> Self {
+        Self::connect(cluster.client_address(4, 10_921))
+    }
+
+    fn call(&mut self, code: i32, fields: &str, body: &str) -> Frame {
+        let pairs = fields.split_whitespace().map(|field| field.split_once('=').unwrap());
+        let fields = BTreeMap::from_iter([("topic", "Sales"), ("queueId", "0")].into_iter().chain(pairs));
+        self.stream.write_all(&encode_request(code, &json!(fields), body.as_bytes())).unwrap();
+        std::iter::repeat_with(|| receive_reply(&mut self.stream, &mut self.input).unwrap())
+            .find(Frame::is_response)
+            .unwrap()
+    }
+
+    /// The body is also the message's tag.
+    fn send(&mut self, body: &str) {
+        let fields = format!("a=shop b=Sales c=TBW102 d=1 e=0 f=0 g=1000 h=0 i=TAGS\u{1}{body}");
+        wait_until("the send", || self.call(request::SEND_MESSAGE_V2, &fields, body).code == 0);
+    }
+
+    fn join(&mut self, group: &str, id: &str, model: &str) {
+        let subscription =
+            json!({ "topic": "Sales", "subString": "*", "expressionType": "TAG", "subVersion": 0 });
+        let consumer =
+            json!({ "groupName": group, "messageModel": model, "subscriptionDataSet": [subscription] });
+        let heartbeat = json!({ "clientID": id, "consumerDataSet": [consumer] }).to_string();
+        assert_eq!(self.call(request::HEART_BEAT, "", &heartbeat).code, 0);
+    }
+
+    fn offset(&mut self, code: i32, group: &str) -> Option<i64> {
+        self.call(code, &format!("consumerGroup={group}"), "").ext.get_i64("offset").unwrap()
+    }
+
+    fn commit(&mut self, group: &str, offset: i64) {
+        let fields = format!("consumerGroup={group} commitOffset={offset}");
+        assert_eq!(self.call(request::UPDATE_CONSUMER_OFFSET, &fields, "").code, 0);
+    }
+
+    /// Pulls until the offset stays, and returns the bodies.
+    fn read(&mut self, group: &str, offset: i64) -> Vec<String> {
+        let fields = format!(
+            "consumerGroup={group} queueOffset={offset} maxMsgNums=32 sysFlag=0 commitOffset=0 suspendTimeoutMillis=0 subVersion=0"
+        );
+        let answer = self.call(request::PULL_MESSAGE, &fields, "");
+        let next = answer.ext.get_i64("nextBeginOffset").unwrap().filter(|next| *next != offset);
+        [bodies(&answer), next.map(|next| self.read(group, next)).unwrap_or_default()].concat()
+    }
+
+    fn members(&mut self) -> Value {
+        let answer = self.call(request::GET_CONSUMER_LIST_BY_GROUP, "consumerGroup=ledger", "");
+        serde_json::from_slice::<Value>(&answer.body).unwrap()["consumerIdList"].clone()
+    }
+}
+
+fn bodies(answer: &Frame) -> Vec<String> {
+    RecordIter::new(&answer.body)
+        .map(|record| String::from_utf8(record.unwrap().body().to_vec()).unwrap())
+        .collect()
+}
+
+/// Node 4 alone has broker-b.
+fn with_two_groups() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&[4]);
+    for command in [
+        "cluster add-broker broker-b --replicas 1 --yes",
+        "topic create Sales --queues 1",
+        "group create ledger",
+    ] {
+        cluster.succeed(1, command);
+    }
+    cluster
+}
+
+/// Lets the first message on broker-b expire, so that a new consumer group starts at the end there.
+fn age_queue(cluster: &Cluster) {
+    let mut client = Client::of_b(cluster);
+    client.send("expired");
+    cluster.succeed(1, "topic change Sales --retention 1s --yes");
+    wait_until("the expiry", || client.offset(request::GET_MIN_OFFSET, "ledger") == Some(1));
+    cluster.succeed(1, "topic change Sales --retention 1h --yes");
+}
+
+#[test]
+fn readers_that_began_during_an_outage_get_all_later_messages_of_that_broker_group() {
+    let mut cluster = with_two_groups();
+    age_queue(&cluster);
+    Client::of_b(&cluster).send("before");
+    cluster.kill(4);
+    Client::of_a(&cluster).commit("ledger", 0);
+    let mut broadcaster = Client::of_a(&cluster);
+    broadcaster.join("screens", "screen", "BROADCASTING");
+    wait_until("the consumer group", || cluster.run(1, "group show screens --broker broker-a").0 == 0);
+    cluster.start(&[4]);
+    Client::of_b(&cluster).send("first");
+    cluster.kill(4);
+    cluster.start(&[4]);
+    let mut client = Client::of_b(&cluster);
+    client.send("second");
+
+    let end = client.offset(request::GET_MAX_OFFSET, "screens").unwrap();
+    client.join("screens", "screen", "BROADCASTING");
+    assert_eq!(client.read("screens", end), ["first", "second"]);
+    assert_eq!(
+        client.offset(request::QUERY_CONSUMER_OFFSET, "ledger"),
+        None,
+        "the consumer may want older messages too"
+    );
+    assert_eq!(client.offset(request::GET_MAX_OFFSET, "ledger"), Some(2));
+    for (group, expected) in [("ledger", &["first", "second"][..]), ("new", &["second"])] {
+        let pop = format!("consumerGroup={group} maxMsgNums=32 invisibleTime=60000 pollTime=0 initMode=1");
+        assert_eq!(bodies(&client.call(request::POP_MESSAGE, &pop, "")), expected);
+    }
+}
+
+#[test]
+fn stopped_group_gets_the_messages_of_a_broker_group_to_which_mqadmin_has_added_its_topic() {
+    let cluster = with_two_groups();
+    cluster.succeed(1, "topic delete Sales --broker broker-b --yes");
+    Client::of_a(&cluster).commit("ledger", 0);
+    let mut client = Client::of_b(&cluster);
+    let topic =
+        "defaultTopic=TBW102 readQueueNums=1 writeQueueNums=1 perm=6 topicFilterType=SINGLE_TAG order=false";
+    assert_eq!(client.call(request::UPDATE_AND_CREATE_TOPIC, topic, "").code, 0);
+    age_queue(&cluster);
+    client.send("owed");
+    wait_until("the start", || client.offset(request::QUERY_CONSUMER_OFFSET, "ledger") == Some(1));
+    cluster.succeed(1, "offset delete ledger Sales --yes");
+    wait_until("the end of the claim", || client.offset(request::QUERY_CONSUMER_OFFSET, "ledger").is_none());
+}
+
+#[test]
+fn returning_broker_group_knows_its_lanes_before_it_takes_a_message() {
+    let mut cluster = with_two_groups();
+    cluster.kill(4);
+    cluster.run(1, "group create test --lane-of ledger --lane-rule TAGS='test'");
+    cluster.start(&[4]);
+    let mut client = Client::of_b(&cluster);
+    for group in ["test", "ledger"] {
+        client.send(group);
+        client.join(group, "c", "CLUSTERING");
+    }
+    assert_eq!(client.offset(request::GET_MAX_OFFSET, "ledger"), Some(2));
+    for group in ["test", "ledger"] {
+        assert_eq!(client.read(group, 0), [group]);
+    }
+}
+
+#[test]
+fn delayed_message_that_becomes_due_does_not_undo_a_missed_deletion() {
+    let mut cluster = with_two_groups();
+    cluster.succeed(1, "message send Sales reminder --queue broker-b/0 --delay 2s");
+    cluster.kill(4);
+    cluster.run(1, "topic delete Sales --yes");
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    cluster.start(&[4]);
+    wait_until("the delivery", || {
+        Client::of_b(&cluster).offset(request::GET_MAX_OFFSET, "ledger") == Some(1)
+    });
+    cluster.start(&FOUNDERS);
+    wait_until("the deletion", || !cluster.succeed(4, "topic list --broker broker-b").contains("Sales"));
+}
+
+#[test]
+fn broker_groups_agree_on_a_drain() {
+    let cluster = with_two_groups();
+    let join = |mut client: Client, id| {
+        client.join("ledger", id, "CLUSTERING");
+        client
+    };
+    let mut on_a = join(Client::of_a(&cluster), "drained");
+    let on_b = join(Client::of_b(&cluster), "drained");
+    let mut other = join(Client::of_b(&cluster), "other");
+    on_a.send("slow");
+    wait_until("the message", || on_a.read("ledger", 0) == ["slow"]);
+    cluster.succeed(1, "group change ledger --drain drained");
+    // Nothing shows that a broker group has looked at a drain and left it as it is.
+    let let_rounds_pass = || std::thread::sleep(std::time::Duration::from_secs(6));
+    let_rounds_pass();
+    assert_eq!(other.members().as_array().unwrap().len(), 2, "the consumer still works on broker-a");
+    on_a.commit("ledger", 1);
+    wait_until("the drain", || other.members() == json!(["other"]));
+
+    drop(on_b);
+    let _reconnected = join(Client::of_b(&cluster), "drained");
+    let_rounds_pass();
+    assert_eq!(other.members(), json!(["other"]));
+    drop(on_a);
+    wait_until("the end of the drain", || other.members().as_array().unwrap().len() == 2);
+}

@@ -1,0 +1,145 @@
+//! The leader's part in the exchange by which broker groups learn of each other's consumers: who has begun a topic, and how far
+//! a drain has come.
+
+use std::collections::BTreeMap;
+
+use raftmq_world::hash::hash_of;
+use serde::{Deserialize, Serialize};
+
+use super::Broker;
+use crate::clients::Connection;
+use crate::consume::broadcasters::write_in_parts;
+use crate::error::Error;
+use crate::leader::Leadership;
+use crate::metadata::DrainProgress;
+use crate::queue::QueueKind;
+use crate::state::{AwaitedReader, Named, NamedCommand, ReaderKey, State};
+
+const READERS_PER_REPORT_MAX: usize = 10_000;
+/// The stamp does not show every change of the readers, so it also changes at this interval.
+const STAMP_INTERVAL_MS: i64 = 30_000;
+/// A broadcasting consumer has chosen its place this long after its first heartbeat. Clients rebalance every 20 s.
+const ARRIVAL_MS_MAX: i64 = 60_000;
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct ConsumerQuery {
+    /// The stamp of the readers that the sender has.
+    pub stamp: Option<u64>,
+    /// The name of the last reader on the previous page.
+    pub after: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub enum ReaderStatus {
+    Begun,
+    /// A running broadcasting consumer. Java 4 forgets its offsets on a broker group that is missing from the route.
+    Broadcasting,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct ConsumerReport {
+    pub stamp: u64,
+    /// Empty if the query has the same stamp.
+    pub readers: BTreeMap<String, ReaderStatus>,
+    pub has_more: bool,
+    pub drains: Vec<DrainProgress>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct OtherReader {
+    pub status: ReaderStatus,
+    /// The end of this broker group's log before it could have learned of the reader.
+    pub since: u64,
+}
+
+/// The readers on the other broker groups, by name.
+#[derive(Debug)]
+pub struct OtherReaders {
+    pub readers: BTreeMap<String, OtherReader>,
+    /// False if some broker group has not reported.
+    pub is_complete: bool,
+}
+
+impl<C: Connection> Broker<C> {
+    /// # Errors
+    /// This member is not the leader.
+    pub fn consumer_report(&self, query: &ConsumerQuery) -> Result<ConsumerReport, Error> {
+        let state = self.replica.state();
+        let interval = self.replica.group().clock().now_ms() / STAMP_INTERVAL_MS;
+        let stamp = hash_of((
+            self.replica.leader_term()?,
+            state.offsets.count(),
+            state.broadcasters.version(),
+            interval,
+        ));
+        let all = if query.stamp == Some(stamp) { BTreeMap::new() } else { self.readers() };
+        let mut later = all.into_iter().skip_while(|(name, _)| *name <= query.after);
+        Ok(ConsumerReport {
+            stamp,
+            readers: later.by_ref().take(READERS_PER_REPORT_MAX).collect(),
+            has_more: later.next().is_some(),
+            drains: self.consumer_groups().drains.own(),
+        })
+    }
+
+    fn readers(&self) -> BTreeMap<String, ReaderStatus> {
+        let state = self.replica.state();
+        let mut begun: Vec<_> = state.broadcasters.all().iter().map(|known| known.name.clone()).collect();
+        state.offsets.for_each_name(|group, topic| {
+            if !QueueKind::of_topic(topic).is_retries() {
+                begun.push(ReaderKey { group, topic, broadcaster: None }.name());
+            }
+        });
+        let running = self.roster().running().into_iter().map(|name| (name, ReaderStatus::Broadcasting));
+        begun.into_iter().map(|name| (name, ReaderStatus::Begun)).chain(running).collect()
+    }
+
+    /// Enters those readers of other broker groups that have no place here, and removes the ones that have come or ended.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the change is not stored.
+    pub async fn await_readers(&self, others: &OtherReaders) -> Result<(), Error> {
+        if self.replica.group().feature_level() < AwaitedReader::FEATURE_LEVEL {
+            return Ok(());
+        }
+        let state = self.replica.state();
+        let own = self.readers();
+        let now_ms = self.replica.group().clock().now_ms();
+        let is_missing = |name: &str| own.get(name) < others.readers.get(name).map(|other| &other.status);
+        let new = others.readers.iter().filter(|(name, _)| {
+            is_missing(name)
+                && state.topics.has(ReaderKey::of_name(name).topic)
+                && !state.awaited_readers.has(name)
+        });
+        let mut commands: Vec<_> = new
+            .map(|(name, other)| {
+                NamedCommand::Put(AwaitedReader { name: name.clone(), since: other.since, arrived_ms: None })
+            })
+            .collect();
+        for known in state.awaited_readers.all() {
+            let key = known.key();
+            let has_ended = others.is_complete && !others.readers.contains_key(&known.name);
+            let has_chosen =
+                known.arrived_ms.is_some_and(|ms| now_ms - ms > ARRIVAL_MS_MAX) && !is_missing(&known.name);
+            let arrives = key.broadcaster.is_some()
+                && known.arrived_ms.is_none()
+                && own.contains_key(&known.name)
+                && !is_missing(&known.name);
+            if has_ended || has_chosen || !lacks_offset(state, key) {
+                commands.push(NamedCommand::Delete { name: known.name.clone() });
+            } else if arrives {
+                commands.push(NamedCommand::Put(AwaitedReader {
+                    arrived_ms: Some(now_ms),
+                    ..AwaitedReader::clone(&known)
+                }));
+            }
+        }
+        write_in_parts(&Leadership::current(&self.replica)?, commands).await
+    }
+}
+
+/// Returns true if the reader's topic has a queue in which this broker group stores no offset of that reader.
+fn lacks_offset(state: &State, ReaderKey { group, topic, broadcaster }: ReaderKey<'_>) -> bool {
+    let queues = state.topics.get(topic).map_or(0, |topic| topic.queues());
+    (0..queues).any(|queue_id| broadcaster.is_some() || state.offsets.get(group, topic, queue_id).is_none())
+}

@@ -1,0 +1,62 @@
+//! The table of the readers that have begun a topic on another broker group, and have no place in it here. By default, such a
+//! reader would start at the end of this broker group's queues, and skip what they have got meanwhile.
+
+use raftmq_raft::FeatureLevel;
+use serde::{Deserialize, Serialize};
+
+use super::broadcasters::BroadcasterKey;
+use super::named::{Named, NamedTable};
+
+/// A consumer group in one topic, or one of its broadcasting consumers.
+#[derive(Clone, Copy, Debug)]
+pub struct ReaderKey<'a> {
+    pub group: &'a str,
+    pub topic: &'a str,
+    /// The client id of a broadcasting consumer.
+    pub broadcaster: Option<&'a str>,
+}
+
+impl<'a> ReaderKey<'a> {
+    pub(crate) fn of_name(name: &'a str) -> Self {
+        let BroadcasterKey { group, topic, client_id } = BroadcasterKey::of_name(name);
+        Self {
+            group,
+            topic: topic.unwrap_or_default(),
+            broadcaster: Some(client_id).filter(|id| !id.is_empty()),
+        }
+    }
+
+    /// A broadcasting consumer has the same name as in the table of these consumers.
+    pub(crate) fn name(self) -> String {
+        let client_id = self.broadcaster.unwrap_or_default();
+        BroadcasterKey { group: self.group, topic: Some(self.topic), client_id }.name()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitedReader {
+    /// The name of the [`ReaderKey`].
+    pub(crate) name: String,
+    /// The reader is owed the messages from this physical offset on.
+    pub(crate) since: u64,
+    /// The time at which a broadcasting consumer has registered here. It asks for its place a little later.
+    pub(crate) arrived_ms: Option<i64>,
+}
+
+impl AwaitedReader {
+    pub fn key(&self) -> ReaderKey<'_> {
+        ReaderKey::of_name(&self.name)
+    }
+}
+
+impl Named for AwaitedReader {
+    const TABLE_ID: u8 = 38;
+    const TABLE_NAME: &'static str = "awaited readers";
+    const FEATURE_LEVEL: FeatureLevel = 10;
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+pub type AwaitedReaders = NamedTable<AwaitedReader>;

@@ -1,0 +1,87 @@
+//! Notices when a broker group is away, and lets its clients in again once it knows the lanes and the readers that the cluster
+//! has got meanwhile. An ordinary failover is too short to count.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::brokers::Brokers;
+use crate::member::Member;
+use crate::other_consumers::OtherConsumers;
+use crate::reconciler::Reconcilers;
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+const AWAY_INTERVAL: Duration = Duration::from_millis(100);
+/// A broker group is away once it has had no leader for this long.
+const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(4);
+/// After this time, a returning broker group serves clients even if it is still applying changes.
+const RETURN_TIME_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+struct Watched {
+    leaderless_since: Option<Instant>,
+    term: Option<Term>,
+}
+
+/// A term in which this node leads the broker group.
+struct Term {
+    number: u64,
+    began: Instant,
+    next_round: Instant,
+    consumers: OtherConsumers,
+}
+
+/// Also takes the rounds of [`OtherConsumers`]. Runs until the future is dropped.
+pub(crate) async fn watch_returns(brokers: &Brokers, reconcilers: &Reconcilers) {
+    let mut all = BTreeMap::<String, Watched>::new();
+    loop {
+        let names = brokers.members.names();
+        all = names.into_iter().map(|name| (name.clone(), all.remove(&name).unwrap_or_default())).collect();
+        let steps = all
+            .iter_mut()
+            .filter_map(|(name, watched)| Some(watched.step(brokers, reconcilers, brokers.running(name)?)));
+        join_all(Vec::from_iter(steps)).await;
+        let is_away = |name: &String| {
+            brokers.running(name).is_none_or(|member| member.replica().away_since().is_some())
+        };
+        let interval = if all.keys().any(is_away) { AWAY_INTERVAL } else { ROUND_INTERVAL };
+        sleep(brokers.node.world.clock.until_next_tick(interval)).await;
+    }
+}
+
+impl Watched {
+    async fn step(&mut self, brokers: &Brokers, reconcilers: &Reconcilers, member: Member) {
+        let replica = member.replica();
+        let own_term = replica.leader_term().ok();
+        self.term.take_if(|term| Some(term.number) != own_term);
+        let Some(number) = own_term else { return self.follow(&member) };
+        self.leaderless_since = None;
+        let now = Instant::now();
+        let new = || Term { number, began: now, next_round: now, consumers: OtherConsumers::new(&member) };
+        let term = self.term.get_or_insert_with(new);
+        let is_returning = replica.is_returning();
+        if is_returning
+            && now < term.began + RETURN_TIME_MAX
+            && !Box::pin(reconcilers.of(brokers, &member).catch_up(term.began)).await
+        {
+            return;
+        }
+        if is_returning || now >= term.next_round {
+            term.next_round = now + ROUND_INTERVAL / 2;
+            Box::pin(term.consumers.take_round(brokers, &member)).await;
+        }
+        replica.set_away(false);
+    }
+
+    fn follow(&mut self, member: &Member) {
+        let replica = member.replica();
+        if replica.other_leader().is_some() && member.is_serving() {
+            self.leaderless_since = None;
+            replica.set_away(false);
+        } else if self.leaderless_since.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_TIME_MAX {
+            replica.set_away(true);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Decides where a pulling consumer starts in a queue in which it has no offset.
+
+use std::sync::Arc;
+
+use raftmq_broker::clients::Connection;
+use raftmq_broker::consume::offsets::initial_offset;
+use raftmq_broker::state::ReaderKey;
+use raftmq_message::topic::is_retry_queue;
+use raftmq_remoting::codes::response;
+use raftmq_remoting::header::{PullHeader, QueryConsumerOffsetHeader, pull_flag};
+use raftmq_store::Boundary;
+
+use crate::group::group_context::GroupContext;
+use crate::group::late_starts::{LateStart, Starter};
+use crate::reply::Refusal;
+
+enum Start {
+    /// Every consumer starts here.
+    Fixed(u64),
+    /// The consumer group is owed the messages from here on, and a consumer may also want earlier ones.
+    AtLatest(u64),
+}
+
+/// May block on the disk.
+fn start_of(context: &GroupContext, group: &str, topic: &str, queue_id: i32) -> Option<Start> {
+    let queues = context.broker.queues();
+    let id = queues.existing_queue_id(topic, queue_id)?;
+    let first = queues.lane_start(group, topic, id).or_else(|| {
+        initial_offset(queues.new_group_queue(topic, queue_id), context.process.world.memory_bytes)
+    });
+    if first.is_some() || is_retry_queue(topic) {
+        return first.map(Start::Fixed);
+    }
+    let since_deployment = context.broker.clients().added_topic_age(group, topic).map(|age| {
+        let since_ms = context.replica.group().clock().now_ms() - age.as_millis() as i64;
+        queues.offset_at_time(topic, id, since_ms, Boundary::Lower).unwrap_or(0)
+    });
+    let owed =
+        queues.first_unseen_offset(group, topic, queue_id).into_iter().chain(since_deployment).min()?;
+    Some(if owed <= queues.offset_bounds(topic, id).0 { Start::Fixed(owed) } else { Start::AtLatest(owed) })
+}
+
+/// Returns the answer to a query for an offset that is not stored, or `None` to leave the start to the consumer. May block on
+/// the disk.
+pub(super) fn start_offset(
+    context: &GroupContext,
+    connection: u64,
+    header: &QueryConsumerOffsetHeader,
+) -> Option<u64> {
+    let QueryConsumerOffsetHeader { consumer_group: group, topic, queue_id, .. } = header;
+    let late = match start_of(context, group, topic, *queue_id) {
+        Some(Start::AtLatest(offset)) if !context.broker.clients().starts_at_queue_end(group, topic) => {
+            Some(LateStart { group: group.to_string(), offset })
+        }
+        Some(Start::Fixed(offset) | Start::AtLatest(offset)) => return Some(offset),
+        None => None,
+    };
+    context.late_starts.offer(Starter { connection, topic, queue_id: *queue_id }, late);
+    None
+}
+
+/// Returns the offset to which a subscriber has to go back, whose first pull is at the end of a queue.
+pub(super) async fn restart_of_first_pull(
+    context: &Arc<GroupContext>,
+    starter: Starter<'_>,
+    header: &PullHeader<'_>,
+) -> Result<Option<u64>, Refusal> {
+    let group = header.consumer_group.to_string();
+    let topic = header.topic.to_string();
+    let clients = context.broker.clients();
+    // The application of any other consumer chooses each offset itself.
+    let is_managed =
+        header.sys_flag & pull_flag::SUBSCRIPTION == 0 || header.sys_flag & pull_flag::LITE_PULL != 0;
+    if !is_managed {
+        return Ok(None);
+    }
+    let mut consumers = clients.consumer_clients(&group).into_iter();
+    let Some(own) = consumers.find(|client| client.connection.id() == starter.connection) else {
+        // Only its heartbeat tells which consumer this is.
+        let is_awaited = |ReaderKey { group: awaited, broadcaster, .. }: ReaderKey<'_>| {
+            awaited == group && broadcaster.is_some()
+        };
+        return match context.state.awaited_readers.count_where(|reader| is_awaited(reader.key())) {
+            0 => Ok(None),
+            _ => Err(Refusal::new(response::SUBSCRIPTION_NOT_EXIST, "the consumer has not registered yet")),
+        };
+    };
+    if clients.subscription_version(&group, &topic).is_none() {
+        return Ok(None);
+    }
+    let broadcaster = clients.is_broadcasting(&group).then_some(own.id);
+    let queue_id = starter.queue_id;
+    let lookup = move |context: &GroupContext| {
+        let queues = context.broker.queues();
+        let id = queues.existing_queue_id(&topic, queue_id)?;
+        if broadcaster.is_some() {
+            return queues.awaited_offset(
+                ReaderKey { group: &group, topic: &topic, broadcaster: broadcaster.as_deref() },
+                id,
+            );
+        }
+        match start_of(context, &group, &topic, queue_id)? {
+            Start::AtLatest(offset) if context.broker.offsets().get(&group, &topic, id).is_none() => {
+                Some(offset)
+            }
+            _ => None,
+        }
+    };
+    let start = context.run_patient_lookup(lookup).await?;
+    context.late_starts.note_pull(starter);
+    Ok(start.filter(|start| start.cast_signed() < header.queue_offset))
+}
