@@ -222,6 +222,10 @@ fn start_namesrv(
     world: &World,
 ) -> anyhow::Result<Namesrv> {
     let mut config = security.namesrv_config(listen);
+    if !args.more_groups.is_empty() || PlacementFile::read(&*world.disk, &args.dir).has_several_groups() {
+        // Each broker group repeats its registration twice a second, so they come one by one.
+        config.route_delay = Duration::from_millis(750);
+    }
     config.translation = args.dev.clone().map(|addresses| addresses as _);
     if let Some(access) = &mut config.access {
         let kv = kv.clone();

@@ -65,6 +65,10 @@ impl PlacementFile {
         file
     }
 
+    pub(crate) fn has_several_groups(&self) -> bool {
+        self.layout.as_ref().is_some_and(|layout| !layout.followers().is_empty())
+    }
+
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         checked_file::write(disk, &dir.join(FILE_NAME), self)
     }

@@ -598,3 +598,23 @@ fn new_rule_for_the_cluster_lifts_no_denial_of_one_broker_group() {
             .all(|rule| shown.contains(&format!("deny Topic:{rule}")))
     });
 }
+
+#[test]
+fn mqadmin_leaves_a_stopped_broker_group_a_super_user() {
+    const NEXT_ADMIN: &str = "next:next-secret";
+    let mut cluster = separate_groups();
+    let [a, b] = [1, 2].map(|node| cluster.address(node, PortKind::Client));
+    cluster.manage(1, "user remove client --yes");
+    cluster.stop(2);
+    wait_until("the end of the registration", || {
+        cluster.manage(1, "cluster overview").contains("No name server lists broker-b")
+    });
+    let about = |code, name| Command::request(code, [("username", name)].into_iter().collect());
+    let creation = about(request::AUTH_CREATE_USER, "next")
+        .with_body(r#"{"password":"next-secret","userType":"Super"}"#);
+    assert_eq!(code_of_answer(a, FIRST_ADMIN, creation), ACCEPTED);
+    assert_eq!(code_of_answer(a, NEXT_ADMIN, about(request::AUTH_DELETE_USER, "admin")), ACCEPTED);
+    cluster.start(2, &["broker-b"], &[2], &[1]);
+    wait_until("the login", || broker_code(b, NEXT_ADMIN) == ACCEPTED);
+    assert_eq!(broker_code(b, FIRST_ADMIN), REFUSED);
+}

@@ -97,6 +97,11 @@ impl Principal {
         }
     }
 
+    /// Returns true if a rule forbids the caller to consume a topic. A missing permission is no denial.
+    pub fn is_denied(&self, topic: &str, source: IpAddr) -> bool {
+        self.restricted_user().is_some_and(|user| user.rules.deny_consuming(topic, source))
+    }
+
     pub fn has(&self, need: Need<'_>, source: IpAddr) -> bool {
         self.restricted_user().is_none_or(|user| match need {
             Need::Any(resource, actions) => user.rules.allow(resource, actions, source),

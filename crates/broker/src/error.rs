@@ -294,7 +294,7 @@ pub enum Error {
     TopicNotReadable(String),
     /// The next message of a light queue is from a topic that a rule denies to the reader.
     #[error(
-        "cannot read the light queue: a rule denies this user `Sub` on `Topic:{0}`, the next message's \
+        "cannot read the queue: a rule denies this user `Sub` on `Topic:{0}`, the next message's \
          topic. Remove that rule, or move the consumer group's offset past the message"
     )]
     TopicDenied(String),

@@ -525,10 +525,22 @@ pub struct MemberReport {
     /// The broker groups that have not answered since this one was restored. Only a leader reports them.
     #[serde(default)]
     pub unmerged: Vec<String>,
+    /// Only a leader reports them.
+    #[serde(default)]
+    pub filling_tables: Vec<FillingTable>,
     pub history: Vec<Throughput>,
     pub archive: Option<Archive>,
     #[serde(default)]
     pub archive_settings: ArchiveSettings,
+}
+
+/// A table that is near its limit, or has reached it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct FillingTable {
+    pub what: String,
+    pub count: usize,
+    pub limit: usize,
+    pub remedy: String,
 }
 
 /// The settings that findings about the archive depend on.

@@ -68,6 +68,8 @@ pub struct NamesrvConfig {
     /// `None` if requests are not checked.
     pub access: Option<NamesrvAccess>,
     pub translation: Option<Arc<dyn AddressTranslation>>,
+    /// Queries for routes wait until this long after the start. A route that lacks a running broker would move sharding keys.
+    pub route_delay: Duration,
 }
 
 impl NamesrvConfig {
@@ -80,6 +82,7 @@ impl NamesrvConfig {
             connections_per_address_max: 0,
             access: None,
             translation: None,
+            route_delay: Duration::ZERO,
         }
     }
 }
@@ -120,6 +123,7 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
         handler,
         config.access.clone(),
         config.translation.clone(),
+        config.route_delay,
         world.clone(),
     ));
     tracing::info!(%addr, "name server started");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftmq_access::FAILED_AUTHENTICATION_PAUSE;
-use raftmq_remoting::codes::request::GET_BROKER_CLUSTER_INFO;
+use raftmq_remoting::codes::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::encode_command;
 use raftmq_remoting::header::CLUSTER_WITH_USERS_FIELD;
@@ -53,6 +53,7 @@ struct Server {
     handler: RequestHandler,
     access: Option<NamesrvAccess>,
     translation: Option<Arc<dyn AddressTranslation>>,
+    route_delay: Duration,
     user_copy: UserCopy,
     clock: Arc<dyn Clock>,
     /// When the server started, on the monotonic clock.
@@ -72,6 +73,7 @@ pub(super) async fn run(
     handler: RequestHandler,
     access: Option<NamesrvAccess>,
     translation: Option<Arc<dyn AddressTranslation>>,
+    route_delay: Duration,
     world: World,
 ) {
     let needs_user_copy = access.as_ref().is_some_and(|access| access.users.is_none());
@@ -80,6 +82,7 @@ pub(super) async fn run(
         handler,
         access,
         translation,
+        route_delay,
         user_copy: UserCopy::default(),
         started: world.clock.monotonic(),
         clock: world.clock,
@@ -205,6 +208,10 @@ impl Server {
     ) -> Result<Then, String> {
         if request.is_response() {
             return Ok(Then::Continue);
+        }
+        let delay = (self.started + self.route_delay).saturating_sub(self.clock.monotonic());
+        if request.code == GET_ROUTEINFO_BY_TOPIC && !delay.is_zero() {
+            sleep(delay).await;
         }
         let mut verdict = self.check(peer, request);
         while (self.handler.is_waiting_for_kv(request) || matches!(verdict, Verdict::UsersUnknown))

@@ -99,6 +99,10 @@ fn parse_queue(text: &str) -> Result<(String, u16), &'static str> {
     Ok((broker.to_owned(), queue.parse().map_err(|_| "expected BROKER/QUEUE, as in broker-a/0")?))
 }
 
+fn has_type(config: &TopicConfig, wanted: MessageType) -> bool {
+    config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == wanted.name())
+}
+
 /// A message that is stored.
 struct Stored {
     result: SendResult,
@@ -126,11 +130,16 @@ impl SendArgs {
         Ok(Some((broker.to_owned(), given.unwrap_or(id.try_into()?))))
     }
 
+    /// Returns true if the topic is known to be a FIFO topic.
+    async fn is_fifo(&self, producer: &Producer) -> bool {
+        let admin = Admin::new(producer.client().clone());
+        let configs = tokio::time::timeout(Duration::from_secs(1), admin.topic_configs(&self.topic)).await;
+        configs.into_iter().flatten().flatten().any(|config| has_type(&config, MessageType::Fifo))
+    }
+
     /// Fails if the topic is known not to be a parent. A broker would store the message, but in no lite topic.
     async fn check_parent(&self, producer: &Producer) -> Result<(), Problem> {
-        let is_parent = |config: &TopicConfig| {
-            config.attributes.get(MESSAGE_TYPE).is_some_and(|name| name == MessageType::Lite.name())
-        };
+        let is_parent = |config: &TopicConfig| has_type(config, MessageType::Lite);
         let reason = match Admin::new(producer.client().clone()).topic_configs(&self.topic).await {
             Ok(configs) if !configs.iter().all(is_parent) => "is no parent of lite topics",
             Err(ClientError::NoRoute { .. }) => "is unknown to the name servers",
@@ -313,6 +322,7 @@ async fn send_lines(
     let (mut in_flight, mut failures, mut is_reading) = (FuturesOrdered::new(), Vec::new(), true);
     let mut in_flight_max = if args.queue.is_some() { 1 } else { IN_FLIGHT_MAX };
     let mut last_read = None;
+    let mut warns_of_order = args.queue.is_none() && args.is_fifo(producer).await;
     loop {
         tokio::select! {
             read = lines.recv(), if is_reading && failures.is_empty() && in_flight.len() < in_flight_max => match read {
@@ -322,6 +332,8 @@ async fn send_lines(
                         let key = message.property(names::SHARDING_KEY);
                         if key.or(message.property(names::LITE_TOPIC)).is_some() {
                             in_flight_max = 1;
+                        } else if std::mem::take(&mut warns_of_order) {
+                            note("warning: the lines keep their order in this FIFO topic only with --queue or a sharding key");
                         }
                         last_read = Some(place.clone());
                         in_flight.push_back(async move { (place, args.send(producer, message).await) });

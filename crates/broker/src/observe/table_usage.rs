@@ -30,12 +30,12 @@ pub struct TableUsage {
     /// The value of the label `table` in the metrics. A released value never changes.
     pub label: &'static str,
     /// The warning's name for the items that `count` counts, such as "topics".
-    what: &'static str,
+    pub what: &'static str,
     pub count: usize,
     /// It is `None` if the table drops its oldest entries, and so may stay full.
     pub limit: Option<usize>,
     /// The part of the warning that tells operators how to avoid reaching the limit.
-    remedy: &'static str,
+    pub remedy: &'static str,
 }
 
 impl TableUsage {
@@ -43,7 +43,7 @@ impl TableUsage {
         Self { label, what: label, count, limit: None, remedy: "" }
     }
 
-    fn has_reached_warning_level(&self) -> bool {
+    pub fn has_reached_warning_level(&self) -> bool {
         self.limit.is_some_and(|limit| {
             self.count.saturating_mul(100) >= limit.saturating_mul(USAGE_WARNING_PERCENT)
         })

@@ -1,10 +1,13 @@
-//! [`DeniedTopics`]: the topics whose messages the reader of a light queue must not get.
+//! [`DeniedTopics`]: the topics whose messages a reader must not get.
 //!
-//! A light queue mixes the messages of any topics, so the check of a request cannot tell which topics it reads.
-//! The scan asks instead, and stops before the first message of a denied topic.
+//! Light queues, retries and dead letters mix the messages of any topics, so the check of a request cannot tell which topics it
+//! reads. The scan asks instead, and stops before the first message of a denied topic.
 
 use std::fmt;
 use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
 
 /// The box keeps the pointer thin, because every held pull has one.
 struct IsDenied(Box<dyn Fn(&str) -> bool + Send + Sync>);
@@ -17,6 +20,16 @@ impl DeniedTopics {
     /// A read may wait for a long time, so `is_denied` has to use the rules as they are when it is called.
     pub fn new(is_denied: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
         Self(Some(Arc::new(IsDenied(Box::new(is_denied)))))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Returns the denied topic that [guards](names::GUARDED_TOPIC) a retry or a dead letter.
+    pub fn guarding<'a>(&self, record: &'a [u8]) -> Option<&'a str> {
+        let IsDenied(is_denied) = self.0.as_deref()?;
+        RecordView::parse(record).ok()?.property(names::GUARDED_TOPIC).filter(|topic| is_denied(topic))
     }
 
     pub(crate) fn none() -> &'static Self {

@@ -6,7 +6,7 @@
 //! | [`queues`] | first and last offsets, and offsets by time |
 //! | [`reader`] | reads from the log, from parcels and from the archive |
 //! | `sources` | the places from which a scan takes messages |
-//! | [`denied_topics`] | the topics that the reader of a light queue must not get |
+//! | [`denied_topics`] | the topics that a reader must not get |
 //! | `stale_offsets` | the offsets that consumers have kept from a deleted queue |
 //! | [`copies`] | what a copy of a message keeps |
 //! | [`child_reader`] | the same for a lite topic or a light queue |

@@ -110,6 +110,8 @@ impl Recorder<'_> {
         if !self.is_enabled() {
             return Ok(());
         }
-        self.merge(change.records(self.broker, self.next_version(), users, edits)).await
+        let version = self.next_version();
+        let successors = self.read(|set| change.successors(set, self.broker, version, users, edits));
+        self.merge([successors, change.records(self.broker, version, users, edits)].concat()).await
     }
 }

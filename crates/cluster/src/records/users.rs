@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use raftmq_access::{AclKey, AddressPattern, Directory, Edit, User, UserField, UserPart};
-use raftmq_broker::state::{Record, Scope, Subject, SubjectKind};
+use raftmq_broker::state::{Record, RecordSet, Scope, Subject, SubjectKind};
 
 use super::encoding::{decode, encode};
 use super::view::View;
@@ -102,6 +102,49 @@ impl UserChange {
             add(Some(&scope), SubjectKind::AllUsers.named(""), String::new(), encode(&UserPart::Whole(None)));
         }
         records
+    }
+
+    /// mqadmin's new users do not reach an unregistered broker group, so a revocation could take its last super user. Returns the
+    /// records that give such a broker group the super users that stay here.
+    pub(crate) fn successors(
+        &self,
+        set: &RecordSet,
+        broker: &str,
+        version: u64,
+        users: &Directory,
+        edits: &[Edit],
+    ) -> Vec<Record> {
+        let Reach::OwnAndUnregistered(absent) = &self.reach else { return Vec::new() };
+        let is_super = |user: &User| user.is_super && user.is_enabled;
+        let is_ended = |user: &&User| {
+            edits.iter().any(|edit| match edit {
+                Edit::DeleteUser(name) => *name == user.name,
+                Edit::PutUser(new) => new.name == user.name && !is_super(new),
+                Edit::SetTrustedAddresses(_) => false,
+            })
+        };
+        let (ended, staying): (Vec<_>, Vec<_>) =
+            users.users().filter(|user| is_super(user)).partition(is_ended);
+        let has_whole = |group: &str, user: &User| {
+            View::new(set, group)
+                .of(&SubjectKind::User.named(&user.name))
+                .iter()
+                .any(|record| record.is_whole())
+        };
+        // A user without such a record is one of the first users, which all broker groups have.
+        let lacks = |other: &str, user: &User| has_whole(broker, user) && !has_whole(other, user);
+        let orphaned = absent.iter().filter(|other| {
+            ended.iter().any(|user| !lacks(other, user)) && staying.iter().all(|user| lacks(other, user))
+        });
+        let scope = Scope::among(&orphaned.cloned().collect::<BTreeSet<_>>());
+        let record = |user: &&User| Record {
+            version,
+            subject: SubjectKind::User.named(&user.name),
+            field: String::new(),
+            scope: scope.clone(),
+            value: encode(&UserPart::Whole(Some(User::clone(user)))),
+        };
+        staying.iter().filter(|_| scope != Scope::NONE).map(record).collect()
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `group_context` | all shared state of one Raft group |
 //! | `heartbeats` | registers clients in their groups |
 //! | `kv_changes` | changes the KV configuration of the embedded name servers |
+//! | `denied_topics` | the topics that a reader must not get through another queue |
 //! | `late_starts` | the start of a consumer that asks for the end of a queue |
 //! | `leader` | the leader, and the way of calls to it |
 //! | `lite_subscriptions` | changes subscriptions to lite topics, and tells evicted clients |
@@ -41,6 +42,7 @@ pub(crate) mod broadcasters;
 pub(crate) mod comparison_times;
 pub(crate) mod config;
 pub(crate) mod dedup;
+pub(crate) mod denied_topics;
 pub(crate) mod earlier_attempts;
 mod first_users;
 pub(crate) mod group_context;

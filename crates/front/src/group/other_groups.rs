@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use parking_lot::Mutex;
 use raftmq_remoting::body::{QueueData, TopicRouteData, perm};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::header::RouteHeader;
 use raftmq_remoting::{Command, Connection, fastjson};
 use raftmq_world::Network;
 use raftmq_world::hash::HashMap;
-use tokio::sync::Mutex;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::Instant;
 
 use crate::group::config::BrokerConfig;
@@ -22,14 +23,24 @@ const ANSWER_EXPIRY: Duration = Duration::from_secs(10);
 const FAILURE_EXPIRY: Duration = Duration::from_secs(2);
 /// Limits the number of topics with a cached answer.
 const TOPICS_MAX: usize = 1024;
+/// Each running query has a connection to every name server.
+const QUERIES_MAX: usize = 32;
 
 /// The route, or `None` if no name server has answered, and the time until which that is used.
 type Answer = (Option<Arc<TopicRouteData>>, Instant);
 
-/// Caches, for each topic, its route and when that entry expires. The lock is held during a name
-/// server query, so that concurrent callers find its result instead of repeating the query.
-#[derive(Debug, Default)]
-pub(crate) struct OtherGroups(Mutex<HashMap<String, Answer>>);
+/// Caches the route of each topic. Concurrent callers share one query, and the query for one topic holds up no other.
+#[derive(Debug)]
+pub(crate) struct OtherGroups {
+    answers: Mutex<HashMap<String, Arc<OnceCell<Answer>>>>,
+    queries: Semaphore,
+}
+
+impl Default for OtherGroups {
+    fn default() -> Self {
+        Self { answers: Mutex::default(), queries: Semaphore::new(QUERIES_MAX) }
+    }
+}
 
 impl OtherGroups {
     /// Returns true if a broker group other than this one accepts messages for `topic`, or if no name server answers.
@@ -72,21 +83,26 @@ impl OtherGroups {
         network: &dyn Network,
         topic: &str,
     ) -> Option<Arc<TopicRouteData>> {
-        let mut answers = self.0.lock().await;
-        if let Some((route, until)) = answers.get(topic)
-            && *until > Instant::now()
+        let query = async || {
+            let _turn = self.queries.acquire().await;
+            let route = query_name_servers(name_servers, network, topic).await;
+            let expiry = if route.is_some() { ANSWER_EXPIRY } else { FAILURE_EXPIRY };
+            (route, Instant::now() + expiry)
+        };
+        self.entry(topic).get_or_init(query).await.0.clone()
+    }
+
+    fn entry(&self, topic: &str) -> Arc<OnceCell<Answer>> {
+        let mut answers = self.answers.lock();
+        if let Some(entry) = answers.get(topic)
+            && entry.get().is_none_or(|(_, until)| *until > Instant::now())
         {
-            return route.clone();
+            return entry.clone();
         }
-        let route = query_name_servers(name_servers, network, topic).await;
         if answers.len() >= TOPICS_MAX {
             answers.clear();
         }
-        answers.insert(
-            topic.to_owned(),
-            (route.clone(), Instant::now() + if route.is_some() { ANSWER_EXPIRY } else { FAILURE_EXPIRY }),
-        );
-        route
+        answers.entry(topic.to_owned()).insert_entry(Arc::default()).get().clone()
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use raftmq_access::Principal;
 use raftmq_broker::Error;
 use raftmq_broker::consume::pop::AnswerReport;
+use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_broker::queue::filter::Filter;
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_grpc::pb::{self, Code};
@@ -16,6 +17,7 @@ use raftmq_store::LogSlice;
 use tokio::time::Instant;
 
 use super::failure::Failure;
+use crate::group::denied_topics::denied_to;
 use crate::group::group_context::GroupContext;
 use crate::limits::{
     BULK_BYTES_MIN, GRPC_ANSWER_TIME, GRPC_POLL_TIME, GRPC_REFUSAL_TIME, PULL_BYTES_MAX, SEND_LEADER_WAIT_MAX,
@@ -79,6 +81,15 @@ impl Call {
             Origin::Client(connection) => Some(connection),
             Origin::Member(_) => None,
         }
+    }
+
+    pub(super) fn denied_topics(&self, queue: &str) -> DeniedTopics {
+        let Self { context, metadata, peer, .. } = self;
+        denied_to(context, peer.ip(), queue, |access| {
+            access.authenticate(&context.login_users(), peer.ip(), metadata.access_key(), |secret| {
+                metadata.is_signed_with(secret)
+            })
+        })
     }
 
     pub(super) fn is_from_go(&self) -> bool {

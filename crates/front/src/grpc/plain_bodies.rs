@@ -14,7 +14,7 @@ use raftmq_store::LogSlice;
 
 use super::call::{Call, NODE_LANGUAGE, RUST_LANGUAGE};
 
-/// Further bodies of an answer stay compressed, so that it fits a frame between two members.
+/// An answer has this many decompressed bytes at most, so that it fits a frame between two members.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// A gRPC producer's gzip has the flag of zlib, and is told from it by these first bytes.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -24,9 +24,13 @@ struct PlainBody {
     md5: [u8; 16],
 }
 
-/// The decompressed bodies of one answer, by the physical offsets of their records.
+/// The decompressed bodies of one answer.
 #[derive(Default)]
-pub(super) struct PlainBodies(BTreeMap<i64, PlainBody>);
+pub(super) struct PlainBodies {
+    by_physical_offset: BTreeMap<i64, PlainBody>,
+    /// The physical offset of the first message for which the answer has no room.
+    end: Option<i64>,
+}
 
 impl PlainBodies {
     pub(super) async fn of(call: &Call, slices: &[&LogSlice]) -> Self {
@@ -59,15 +63,26 @@ impl PlainBodies {
         let mut bodies = Self::default();
         let mut bytes_left = ANSWER_BYTES_MAX;
         for record in records {
-            // A failure may have cost the work for all remaining bytes, so it is charged too.
             let Ok(bytes) = decompress_within(record.sys_flag(), record.body(), bytes_left) else {
-                bytes_left /= 2;
+                if bytes_left < ANSWER_BYTES_MAX {
+                    bodies.end = Some(record.physical_offset());
+                    break;
+                }
+                // This body is corrupt or fits no answer, so the client gets it as it is. The attempt may have cost all the work.
+                bytes_left = 0;
                 continue;
             };
             bytes_left -= bytes.len();
-            bodies.0.insert(record.physical_offset(), PlainBody { md5: md5::compute(&bytes).0, bytes });
+            bodies
+                .by_physical_offset
+                .insert(record.physical_offset(), PlainBody { md5: md5::compute(&bytes).0, bytes });
         }
         bodies
+    }
+
+    /// Returns true if the answer has to end before this message.
+    pub(super) fn ends_at(&self, record: &RecordView<'_>) -> bool {
+        self.end == Some(record.physical_offset())
     }
 
     /// Returns the message that a consumer of `topic` gets for a record within `stored`.
@@ -78,7 +93,7 @@ impl PlainBodies {
         record: &RecordView<'_>,
         topic: &str,
     ) -> pb::Message {
-        let Some(PlainBody { bytes, md5 }) = self.0.get(&record.physical_offset()) else {
+        let Some(PlainBody { bytes, md5 }) = self.by_physical_offset.get(&record.physical_offset()) else {
             return records::message_of(stored, record, topic, &call.context.body_digests.md5_of(record));
         };
         let mut message = records::message_of(stored, record, topic, md5);

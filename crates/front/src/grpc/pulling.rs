@@ -7,7 +7,6 @@ use raftmq_broker::consume::offsets::CommitOutcome;
 use raftmq_broker::consume::pull::{
     PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult,
 };
-use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_grpc::pb::pull_message_response::Content;
 use raftmq_grpc::pb::{self, Code, QueryOffsetPolicy};
 use raftmq_grpc::{ProtoMessage, name_of, timestamp_ms};
@@ -71,7 +70,7 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
         offset: request.offset,
         max_messages: request.batch_size,
         max_bytes: None,
-        denied: DeniedTopics::default(),
+        denied: call.denied_topics(topic),
         filter: PullFilter::Expression {
             expression: filter.map_or("", |filter| &filter.expression),
             expression_type: filter.map(pb::FilterExpression::type_name),

@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use raftmq_broker::Error;
 use raftmq_broker::consume::pop::{Popped, Receive, StartAt, attempts_of};
 use raftmq_broker::metadata::rocketmq_limits::proxy;
-use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_broker::queue::retry_queues::GroupTopic;
 use raftmq_broker::state::{PUSH_LEASE_TIME, PopQueue, Receipt, attempt_number};
 use raftmq_grpc::pb::receive_message_response::Content;
@@ -59,7 +58,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
         queue_id: u32::try_from(queue.id).ok().filter(|_| request.auto_renew && !is_lite),
         is_lite,
         filter: call.filter(&request.filter_expression)?,
-        denied: DeniedTopics::default(),
+        denied: call.denied_topics(topic),
         max_messages,
         invisible,
         wait: call.poll_time(request.long_polling_timeout),
@@ -88,7 +87,12 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
             }
             let slices: Vec<_> = popped.batches.iter().flat_map(|batch| &batch.records).collect();
             let bodies = PlainBodies::of(call, &slices).await;
-            responses_with(call, topic, popped, &bodies)
+            let mut left_out = Vec::new();
+            let responses = responses_with(call, topic, popped, &bodies, &mut left_out);
+            if !left_out.is_empty() {
+                Box::pin(release(call, &request.group, &queue.topic, &left_out)).await?;
+            }
+            responses
         }
         None => {
             context.stats.count_missed_get();
@@ -103,11 +107,30 @@ fn encode(content: Content) -> Piece {
     pb::ReceiveMessageResponse { content: Some(content) }.encode_to_vec().into()
 }
 
+/// Makes the messages with these handles visible again, without using up an attempt.
+async fn release(
+    call: &Call,
+    group: &Option<pb::Resource>,
+    topic: &Option<pb::Resource>,
+    handles: &[String],
+) -> Result<(), Failure> {
+    let receipts =
+        handles.iter().map(|handle| receipt_of(call, group, topic, handle)).collect::<Result<Vec<_>, _>>()?;
+    let service = call.context.broker.pop_service();
+    let changes = receipts
+        .into_iter()
+        .map(|(queue, receipt)| service.change_invisible_time(queue, receipt, Duration::ZERO, false));
+    futures_util::future::try_join_all(Vec::from_iter(changes)).await?;
+    Ok(())
+}
+
+/// Adds to `left_out` the handles of the messages for which the answer has no room.
 fn responses_with(
     call: &Call,
     topic: &str,
     Popped { popped_ms, batches, .. }: Popped,
     bodies: &PlainBodies,
+    left_out: &mut Vec<String>,
 ) -> Answer {
     let mut responses = vec![encode(Content::Status(pb::Status::ok()))];
     let broker_name = &call.context.config.broker_name;
@@ -120,10 +143,14 @@ fn responses_with(
             let is_copy = slice.is_copy();
             let stored = Bytes::from(slice);
             for (record, (offset, earlier)) in RecordIter::new(&stored).flatten().zip(&mut leased) {
+                let handle = ReceiptHandle { is_retry, queue_id, offset, popped_ms, broker_name }.to_string();
+                if bodies.ends_at(&record) || !left_out.is_empty() {
+                    left_out.push(handle);
+                    continue;
+                }
                 let mut message = bodies.message_of(call, &stored, &record, topic);
                 let system = message.system_properties.get_or_insert_default();
-                system.receipt_handle =
-                    Some(ReceiptHandle { is_retry, queue_id, offset, popped_ms, broker_name }.to_string());
+                system.receipt_handle = Some(handle);
                 system.queue_offset = Some(offset.cast_signed());
                 system.delivery_attempt = Some(attempts_of(&record, is_retry, earlier.saturating_add(1)));
                 responses.push(message_response(message, &stored, &record, is_copy));

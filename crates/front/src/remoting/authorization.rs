@@ -12,6 +12,7 @@ use raftmq_broker::state::delivery_attributes::{base_need, bases_of_change};
 use raftmq_broker::state::lite_attributes::binding_need;
 use raftmq_message::batch::BatchIter;
 use raftmq_message::id::OffsetMessageId;
+use raftmq_message::properties::names::GUARDED_TOPIC;
 use raftmq_message::record::RecordView;
 use raftmq_message::topic::reply_topic;
 use raftmq_remoting::body::{
@@ -217,6 +218,11 @@ impl Authorization<'_> {
             let stored = context.broker.queues().record_at(offset)?;
             let record = RecordView::parse(&stored).ok()?;
             let require = |need| principal.require(need, source);
+            if let Some(topic) =
+                record.property(GUARDED_TOPIC).filter(|topic| principal.is_denied(topic, source))
+            {
+                return Some(require(Need::topic(topic, Actions::of(&[Action::Sub]))));
+            }
             Some(match GroupTopic::of_retry(&record) {
                 Some(pair) => pair.needs(actions).into_iter().try_for_each(require),
                 None => require(Need::topic(record.real_topic(), actions)),

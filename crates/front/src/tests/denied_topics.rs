@@ -1,4 +1,4 @@
-//! Tests that a light queue gives no user the messages of a topic that a rule denies to that user.
+//! Tests that light queues and retries give no user the messages of a topic that a rule denies to that user.
 
 use raftmq_access::{AccessControl, AclKey, PlainAccount, PlainAcl, PlainPermission};
 use raftmq_remoting::header::PopHeader;
@@ -86,5 +86,45 @@ async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
     }
     assert_eq!((state.offsets.get("G", QUEUE, 0), state.pops.count()), (Some(1), 0));
     assert_eq!(bodies(client.call_ok(by("hr", pop(request::POP_MESSAGE))).await), b"Payroll");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deferred_message_stays_closed_to_a_user_who_is_denied_its_topic() {
+    let (cluster, leader) = start_secured(|_| ()).await;
+    store_topic(&leader.context.broker, raftmq_broker::state::Topic::new("Payroll", 1, 6)).await.unwrap();
+    let join = async |tag| {
+        let mut client = Client::connect(leader.address).await;
+        client
+            .call_ok(by("hr", heartbeat(tag, consumer("G", &[("Payroll", tag, 0), ("%RETRY%G", "*", 0)]))))
+            .await;
+        client
+    };
+    let mut narrow = join("bonus").await;
+    let mut wide = join("*").await;
+    let header = SendHeader { properties: "KEYS\u{1}k".into(), ..send_header("Payroll") };
+    narrow
+        .call_ok(by("hr", Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("pay")))
+        .await;
+    while !leader.context.replica.wait_until_visible().await {}
+    narrow.call(by("hr", pull("Payroll", 0, 0, "bonus"))).await;
+    drop(narrow);
+    let answer = wide.call_ok(by("hr", pull("%RETRY%G", 0, 20_000, "*"))).await;
+    let offset = raftmq_message::RecordView::parse(&answer.body).unwrap().physical_offset().to_string();
+
+    let view = Command::request(request::VIEW_MESSAGE_BY_ID, [("offset", &*offset)].into_iter().collect());
+    let fields = [
+        ("topic", "%RETRY%G"),
+        ("key", "k"),
+        ("maxNum", "9"),
+        ("beginTimestamp", "0"),
+        ("endTimestamp", "99999999999999"),
+    ];
+    let search = Command::request(request::QUERY_MESSAGE, fields.into_iter().collect());
+    let mut client = Client::connect(leader.address).await;
+    for read in [pull("%RETRY%G", 0, 0, "*"), view, search] {
+        assert_eq!(message_bodies(&client.call_ok(by("hr", read.clone())).await.body), [b"pay"]);
+        assert!(client.call(by("other", read)).await.body.is_empty());
+    }
     cluster.stop().await;
 }

@@ -20,6 +20,7 @@ pub enum FindingName {
     CorruptData,
     DiskFilling,
     DiskFull,
+    TableLimit,
     NoLeader,
     NotBootstrapped,
     BrokerSilent,

@@ -226,7 +226,10 @@ impl Admin {
             }
             Request::ListDeadLetters(list) => {
                 let key = |one: &Message| message_key(one, Direction::NewestFirst);
-                with_reached_time(operation.page(list.limit, key, |_, _| {}).await?, Direction::NewestFirst)
+                let size = page_size(list.limit)?;
+                let mut page = merge_pages(operation.parts().await?, size, key, |_, _| {});
+                page.items.retain(|message| caller.may_see(message));
+                with_reached_time(json!(page), Direction::NewestFirst)
             }
             Request::SearchMessages(search) => json!(operation.search(search, caller).await?),
             Request::ListSettings(list) => json!(operation.settings(list, self.node()).await?),

@@ -11,7 +11,7 @@ use raftmq_api::*;
 use raftmq_broker::counters::tasks::Stall;
 use raftmq_broker::retain::retention::{PAUSED_HOLD, is_routine_hold};
 use raftmq_cluster::IgnoredSetting;
-use raftmq_cluster::call::MemberReport;
+use raftmq_cluster::call::{FillingTable, MemberReport};
 use raftmq_message::topic::{is_retry_queue, retry_topic};
 
 use crate::archive;
@@ -100,6 +100,17 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         let text = tr!("finding-restore-unconfirmed", other);
         let remedy = tr!("finding-restore-unconfirmed-remedy", other);
         found.push(Finding::new(FindingName::RestoreUnconfirmed, Warning, text, remedy));
+    }
+    for FillingTable { what, count, limit, remedy } in
+        reports.iter().flat_map(|report| &report.filling_tables)
+    {
+        let text = tr!("finding-table-limit", what, count, limit);
+        found.push(Finding::new(
+            FindingName::TableLimit,
+            Warning,
+            text,
+            tr!("finding-table-limit-remedy", remedy),
+        ));
     }
     if broker.leader.is_none() {
         let remedy = tr!("finding-no-leader-remedy");

@@ -133,6 +133,10 @@ impl Caller {
     /// Returns true if the caller may see a message. This node may not know the owners of another broker's
     /// retry queues, so a pop retry is checked by itself.
     pub(crate) fn may_see(&self, message: &Message) -> bool {
+        let guard = message.properties.get(names::GUARDED_TOPIC).zip(self.principal.as_ref());
+        if guard.is_some_and(|(topic, principal)| principal.is_denied(topic, self.address.ip())) {
+            return false;
+        }
         let group = message.properties.get(names::ORIGIN_GROUP);
         let pair = group.and_then(|group| GroupTopic::of_queue(group, &message.topic));
         let Some((pair, principal)) = pair.zip(self.principal.as_ref()) else {

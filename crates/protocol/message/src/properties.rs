@@ -63,6 +63,9 @@ pub mod names {
     pub const ORIGIN_GROUP: &str = "ORIGIN_GROUP";
     /// Counts the last deliveries of a pop retry that no listener may have seen.
     pub const INTERRUPTED_DELIVERIES: &str = "INTERRUPTED_DELIVERIES";
+    /// The topic of a retry or a dead letter that its consumer group has never read there. A rule that denies the topic also denies
+    /// this copy.
+    pub const GUARDED_TOPIC: &str = "__GUARDED_TOPIC";
     /// The light queues of a message, and its offsets in them. Both are separated by commas.
     pub const MULTI_DISPATCH: &str = "INNER_MULTI_DISPATCH";
     pub const MULTI_QUEUE_OFFSET: &str = "INNER_MULTI_QUEUE_OFFSET";

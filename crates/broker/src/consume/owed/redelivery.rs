@@ -138,7 +138,7 @@ fn history<'a>(queue: &PopQueue, recipient: &'a str, record: &RecordView<'_>) ->
         || queue.topic == SCHEDULE_TOPIC
         || queue.topic == dlq_topic(&queue.group)
     {
-        true => of_retry,
-        false => FailedDelivery { attempts: 0, interruptions: 0, ..of_retry },
+        true => FailedDelivery { is_unseen: queue.group != recipient, ..of_retry },
+        false => FailedDelivery { attempts: 0, interruptions: 0, is_unseen: true, ..of_retry },
     }
 }

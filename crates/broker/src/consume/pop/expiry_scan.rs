@@ -152,6 +152,7 @@ impl Ended {
                 interruptions: 0,
                 first_pop_ms: Some(terms.popped_ms),
                 popped_from: Some(topic),
+                is_unseen: false,
             }
         } else {
             FailedDelivery::of_retry(group, &record)

@@ -248,6 +248,7 @@ fn collect_messages(
     source: &mut impl MessageSource,
     found: &mut ScanResult,
 ) -> Result<(), Obstacle> {
+    let may_be_guarded = !search.denied.is_empty() && !search.kind.is_lite_or_light();
     let is_all_wanted = classifier.takes_all();
     let mut bytes = 0;
     found.taken.runs.reserve(search.max_messages.min(RESERVED_RUNS_MAX));
@@ -276,6 +277,13 @@ fn collect_messages(
                         .map_or(Verdict::Pass, |record| classifier.verdict(&record, &mut found.work)),
                 },
             };
+            if may_be_guarded
+                && matches!(verdict, Verdict::Take | Verdict::Pass)
+                && let Some(record) = source.record(offset, unit)?
+                && let Some(topic) = search.denied.guarding(&record)
+            {
+                return Err(Obstacle::Denied(topic.to_owned()));
+            }
             let is_diverted = verdict == Verdict::Take && offset < search.read_policy.defers_below;
             match if is_diverted { Verdict::Defer } else { verdict } {
                 Verdict::Take if source.take(offset, unit, &mut found.taken)? => {

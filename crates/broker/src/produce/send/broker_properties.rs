@@ -16,6 +16,8 @@ pub(super) fn is_broker_property(name: &str, kind: QueueKind) -> bool {
         names::REAL_TOPIC | names::REAL_QID | names::TIMER_OUT_MS | names::TIMER_ENQUEUE_MS => true,
         // These select the group that gets a retry, and the deliveries that count as attempts.
         names::ORIGIN_GROUP | names::INTERRUPTED_DELIVERIES => true,
+        // This decides who may read a copy.
+        names::GUARDED_TOPIC => true,
         // A consumer would acknowledge with this receipt instead of the one that it gets.
         names::POP_CK => true,
         // A reader of a light queue takes this for its offset there.

@@ -7,7 +7,7 @@ use raftmq_message::{RecordParts, RecordView};
 
 use super::records::{RecordBuffer, SendSettings};
 use super::redirect::Redirect;
-use super::send_back::{append_copy, dead_letter_redirect, properties_with_origin};
+use super::send_back::{append_copy, dead_letter_redirect, origin_topic, properties_with_origin};
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
 use crate::queue::light_queues::light_queues_of;
@@ -31,6 +31,8 @@ pub(crate) struct FailedDelivery<'a> {
     pub(crate) first_pop_ms: Option<i64>,
     /// The topic or the light queue that the consumer has popped. `None` keeps what the message states.
     pub(crate) popped_from: Option<&'a str>,
+    /// True if no consumer of the group has had the message, so that nobody has proved a right to its topic.
+    pub(crate) is_unseen: bool,
 }
 
 pub(crate) struct MessageCopy {
@@ -50,6 +52,7 @@ impl<'a> FailedDelivery<'a> {
             interruptions: interruptions.unwrap_or(0),
             first_pop_ms: None,
             popped_from: None,
+            is_unseen: false,
         }
     }
 
@@ -91,6 +94,10 @@ impl<'a> FailedDelivery<'a> {
         };
         if let Some(name) = self.popped_from.filter(|_| !light_queues_of(record).is_empty()) {
             redirect.properties = properties::set(&redirect.properties, POPPED_FROM, name);
+        }
+        if self.is_unseen {
+            redirect.properties =
+                properties::set(&redirect.properties, names::GUARDED_TOPIC, origin_topic(record));
         }
         self.encode(settings, redirect, record).or_else(|_| {
             let properties = record.properties().to_owned();

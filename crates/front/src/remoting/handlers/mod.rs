@@ -9,7 +9,6 @@
 //! | `child_records` | records as the readers of light queues and lite topics need them |
 //! | `cleaning` | immediate removal of expired data |
 //! | `starts` | where a consumer without an offset starts |
-//! | `denied_topics` | the topics that the reader of a light queue must not get |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
 //! | `last_retries` | the retries that Java's pop consumer would throw away |
@@ -35,7 +34,6 @@ pub(crate) mod call_consumer;
 mod child_records;
 pub(crate) mod cleaning;
 mod config_lists;
-mod denied_topics;
 pub(crate) mod group_config;
 pub(crate) mod group_info;
 pub(crate) mod heartbeat;

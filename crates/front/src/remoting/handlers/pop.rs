@@ -20,12 +20,12 @@ use raftmq_remoting::header::{
 use raftmq_remoting::{Command, fastjson};
 use raftmq_store::LogSlice;
 
+use crate::group::denied_topics::denied_topics;
 use crate::group::group_context::GroupContext;
 use crate::group::waiting_reads::receive_within_share;
 use crate::limits::{BATCH_ACK_MESSAGES_MAX, BULK_BYTES_MIN};
 use crate::network::channel::Channel;
 use crate::remoting::handlers::child_records::ReadFrom;
-use crate::remoting::handlers::denied_topics::denied_topics;
 use crate::remoting::handlers::last_retries::guard_last_retries;
 use crate::reply::{HandlerResult, Refusal, RefusalReason, Reply};
 

@@ -15,6 +15,7 @@ use raftmq_remoting::encode::write_pull_response_header;
 use raftmq_remoting::header::{PullHeader, PullResponse, pull_flag};
 use raftmq_remoting::{Command, Serialization};
 
+use crate::group::denied_topics::denied_topics;
 use crate::group::group_context::GroupContext;
 use crate::group::late_starts::Starter;
 use crate::group::waiting_reads::pull_within_share;
@@ -22,7 +23,6 @@ use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
 use crate::network::shares::{Budget, Claim};
 use crate::remoting::handlers::child_records::ReadFrom;
-use crate::remoting::handlers::denied_topics::denied_topics;
 use crate::remoting::handlers::rewinds::{DoubtedPosition, former_position};
 use crate::remoting::handlers::starts::restart_of_first_pull;
 use crate::remoting::handlers::store_hosts::{name_store_host, replace_former_hosts};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use raftmq_broker::limits::PULL_BYTES_MAX;
+use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_broker::queue::message_search::{ArchiveSearch, KeyQuery};
 use raftmq_broker::queue::queues::units_in;
 use raftmq_broker::queue::reader::QueueReader;
@@ -15,6 +16,7 @@ use raftmq_remoting::header::{
 };
 
 use crate::bodies::subscription_data;
+use crate::group::denied_topics::denied_topics;
 use crate::group::group_context::GroupContext;
 use crate::limits::{KEY_QUERY_MESSAGES_MAX, REPORTED_QUEUE_ENTRIES_MAX, UNIQUE_KEY_QUERY_MESSAGES_MAX};
 use crate::network::channel::Channel;
@@ -59,6 +61,7 @@ pub(crate) async fn query_message(
         );
         return Err(Refusal::unavailable(remark));
     }
+    let denied = denied_topics(&context, &channel, &command, &header.topic);
     let query = KeyQuery {
         topic: header.topic,
         key: header.key,
@@ -79,7 +82,7 @@ pub(crate) async fn query_message(
                 return Err(Refusal::busy("too many bytes are waiting to be sent"));
             }
             context.check_bytes_left(&channel)?;
-            find_messages(context, &channel, &query, kind)
+            find_messages(context, &channel, &query, kind, &denied)
         })
         .await
 }
@@ -97,6 +100,7 @@ fn find_messages(
     channel: &Channel,
     query: &KeyQuery,
     kind: KeyKind,
+    denied: &DeniedTopics,
 ) -> HandlerResult {
     let log = context.broker.message_search();
     let mut found = if kind == KeyKind::Tag { log.find_by_tag(query)? } else { log.find(query)? };
@@ -106,6 +110,7 @@ fn find_messages(
         KeyKind::Unique if !found.is_empty() => {}
         KeyKind::Unique | KeyKind::Key => archive.add_by_key(&context.replica, query, &mut found),
     }
+    found.retain(|record| denied.guarding(record).is_none());
     // The answer has no way to say that it lacks some messages.
     if let Some(gap) = archive.gap().filter(|_| archive.has_failed() || found.is_empty()) {
         return Err(if archive.has_failed() { Refusal::unavailable(gap) } else { Refusal::error(gap) });

@@ -429,3 +429,31 @@ async fn base_group_gets_the_messages_of_an_ended_lane_whose_consumer_hangs() {
     assert_eq!(ids(&client.receive(&receive, 1).await), ["held"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bodies_that_are_too_large_for_one_answer_come_with_the_next_ones() {
+    let text = bytes::Bytes::from(vec![b'x'; 3 << 20]);
+    let compressed = raftmq_message::compression::compress(&text).unwrap();
+    for is_orderly in [false, true] {
+        let (f, mut client) = start_with_topic(|group| group.consume_message_orderly = is_orderly).await;
+        let sent: Vec<_> = (10..30).map(|id| id.to_string()).collect();
+        for id in &sent {
+            let message = message(id, |system| system.set_body_encoding(pb::Encoding::Gzip));
+            client.send(pb::Message { body: compressed.clone(), ..message }).await;
+        }
+        client.0.metadata.language = "HTTP".into();
+        let mut received = Vec::new();
+        while received.len() < sent.len() {
+            for message in client.receive(&receive_for(Duration::from_secs(1)), 1).await {
+                assert!(message.body == text && system(&message).delivery_attempt == Some(1));
+                assert_eq!(client.acknowledge(handle(&message)).await, Code::Ok);
+                received.push(system(&message).message_id.clone());
+            }
+        }
+        if !is_orderly {
+            received.sort();
+        }
+        assert_eq!(received, sent);
+        f.stop().await;
+    }
+}

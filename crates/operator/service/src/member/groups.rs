@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raftmq_api::text::quoted;
+use raftmq_api::tr;
 use raftmq_api::*;
 use raftmq_broker::Error;
 use raftmq_broker::archive::without_waiting;
@@ -325,9 +326,16 @@ impl LocalMember {
         self.put_group(creation).await
     }
 
-    pub(super) async fn change_group(&self, change: &ChangeGroup) -> Result<(), Problem> {
+    /// Returns a note if lanes go on beside a paused base group.
+    pub(super) async fn change_group(&self, change: &ChangeGroup) -> Result<Vec<String>, Problem> {
         self.existing_group(&change.group)?;
-        self.put_group(group_change(change)?).await
+        self.put_group(group_change(change)?).await?;
+        let mut lanes = if change.paused == Some(true) { self.state().groups.all() } else { Vec::new() };
+        lanes.retain(|group| {
+            !group.is_paused()
+                && group.lane().is_some_and(|lane| lane.base == change.group && !lane.has_ended)
+        });
+        Ok(lanes.iter().map(|lane| tr!("answer-lane-not-paused", lane = lane.name)).collect())
     }
 
     async fn put_group(&self, change: GroupChange) -> Result<(), Problem> {

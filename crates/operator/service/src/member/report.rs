@@ -2,7 +2,7 @@
 
 use raftmq_api::*;
 use raftmq_broker::counters::traffic::TrafficKind;
-use raftmq_cluster::call::MemberReport;
+use raftmq_cluster::call::{FillingTable, MemberReport};
 use raftmq_raft::{DesiredRole, GroupStatus, MemberStatus, Role};
 
 use super::local::LocalMember;
@@ -44,7 +44,18 @@ impl LocalMember {
         let obstacle = member.and_then(|member| member.obstacle());
         let disk_full = self.broker().replica().store().check_disk_space().err();
         let ignored_settings = if status.ready { self.ignored_settings() } else { Vec::new() };
+        let usages = self.leadership().map(|_| self.broker().table_usages()).unwrap_or_default();
+        let filling =
+            usages.into_iter().filter(|usage| usage.has_reached_warning_level()).filter_map(|usage| {
+                Some(FillingTable {
+                    what: usage.what.into(),
+                    count: usage.count,
+                    limit: usage.limit?,
+                    remedy: usage.remedy.into(),
+                })
+            });
         MemberReport {
+            filling_tables: filling.collect(),
             node: status.node_id,
             unmerged: self.leadership().map(|_| self.lasting.unmerged.lock().clone()).unwrap_or_default(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
