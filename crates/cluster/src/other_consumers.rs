@@ -14,7 +14,9 @@ use crate::call::Call;
 use crate::member::Member;
 use crate::reconciler::exchange::Peers;
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_millis(750);
+/// The readers that have come are looked for at this interval.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 /// A long list of readers is fetched less often, so that its cost stays the same.
 const PAUSE_PER_READER: Duration = Duration::from_micros(200);
 
@@ -26,6 +28,7 @@ struct Peer {
     /// The end of the own log before the last report whose readers are stored.
     since: u64,
     due_at: Instant,
+    is_silent: bool,
 }
 
 /// A leader's memory during one term.
@@ -33,15 +36,16 @@ pub(crate) struct OtherConsumers {
     peers: BTreeMap<String, Peer>,
     /// The end of the own log before the last round.
     log_end: u64,
-    /// The version of the own topics, and the stamps of the reports, from which the table of awaited readers was made.
+    /// The versions of the own tables, and the stamps of the reports, from which the table of awaited readers was made.
     stored: Vec<Option<u64>>,
+    stored_at: Instant,
 }
 
 impl OtherConsumers {
     pub(crate) fn new(leader: &Member) -> Self {
         let replica = leader.replica();
         let log_end = replica.away_since().unwrap_or_else(|| replica.store().max_physical_offset());
-        Self { peers: BTreeMap::new(), log_end, stored: Vec::new() }
+        Self { peers: BTreeMap::new(), log_end, stored: Vec::new(), stored_at: Instant::now() }
     }
 
     pub(crate) async fn take_round(&mut self, brokers: &Brokers, leader: &Member) {
@@ -58,10 +62,11 @@ impl OtherConsumers {
                 stamp: None,
                 readers: BTreeMap::new(),
                 drains: Vec::new(),
-                since,
+                since: leader.state().awaited_readers.silent_since(&name).unwrap_or(since),
+                is_silent: true,
                 due_at: Instant::now(),
             };
-            self.peers.entry(name).or_insert_with(new);
+            self.peers.entry(name.clone()).or_insert_with(new);
         }
         let answered = join_all(self.peers.iter_mut().map(|(name, peer)| peer.refresh(&peers, name))).await;
         leader.drains().set_others(self.peers.values().flat_map(|peer| peer.drains.clone()).collect());
@@ -69,14 +74,15 @@ impl OtherConsumers {
         let sources = self
             .peers
             .values()
-            .map(|peer| peer.stamp)
-            .chain([Some(leader.state().topics.version())])
+            .map(|peer| peer.stamp.filter(|_| !peer.is_silent))
+            .chain([leader.state().topics.version(), leader.state().broadcasters.version()].map(Some))
             .collect();
-        if self.stored != sources {
+        if self.stored != sources || self.stored_at.elapsed() >= REVIEW_INTERVAL {
             if let Err(problem) = leader.await_readers(self.readers()).await {
                 return tracing::debug!(%problem, broker = leader.name(), "the readers of other broker groups are stored later");
             }
             self.stored = sources;
+            self.stored_at = Instant::now();
         }
         for (peer, _) in self.peers.values_mut().zip(answered).filter(|(_, has_answered)| *has_answered) {
             peer.since = self.log_end;
@@ -91,7 +97,8 @@ impl OtherConsumers {
                 *known = OtherReader { status: known.status.max(status), since: known.since.min(peer.since) };
             }
         }
-        OtherReaders { readers, is_complete: self.peers.values().all(|peer| peer.stamp.is_some()) }
+        let silent = self.peers.iter().filter(|(_, peer)| peer.is_silent);
+        OtherReaders { readers, silent: silent.map(|(name, peer)| (name.clone(), peer.since)).collect() }
     }
 }
 
@@ -102,7 +109,9 @@ impl Peer {
             return false;
         }
         self.drains.clear();
-        let Some(report) = fetch(peers, name, self.stamp).await else { return false };
+        let report = fetch(peers, name, self.stamp).await;
+        self.is_silent = report.is_none();
+        let Some(report) = report else { return false };
         self.drains = report.drains;
         if self.stamp.replace(report.stamp) != Some(report.stamp) {
             self.readers = report.readers;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 
 use crate::brokers::Brokers;
@@ -47,7 +47,13 @@ pub(crate) async fn watch_returns(brokers: &Brokers, reconcilers: &Reconcilers) 
             brokers.running(name).is_none_or(|member| member.replica().away_since().is_some())
         };
         let interval = if all.keys().any(is_away) { AWAY_INTERVAL } else { ROUND_INTERVAL };
+        let asleep = Instant::now();
         sleep(brokers.node.world.clock.until_next_tick(interval)).await;
+        // The process was frozen.
+        if asleep.elapsed() >= LEADERLESS_TIME_MAX {
+            all.clear();
+            brokers.all_running().iter().for_each(|member| member.replica().set_away(true));
+        }
     }
 }
 
@@ -62,17 +68,20 @@ impl Watched {
         let new = || Term { number, began: now, next_round: now, consumers: OtherConsumers::new(&member) };
         let term = self.term.get_or_insert_with(new);
         let is_returning = replica.is_returning();
-        if is_returning
-            && now < term.began + RETURN_TIME_MAX
-            && !Box::pin(reconcilers.of(brokers, &member).catch_up(term.began)).await
-        {
-            return;
+        let round = async {
+            if is_returning || now >= term.next_round {
+                term.next_round = now + ROUND_INTERVAL / 2;
+                Box::pin(term.consumers.take_round(brokers, &member)).await;
+            }
+        };
+        let has_caught_up = async {
+            !is_returning
+                || now >= term.began + RETURN_TIME_MAX
+                || Box::pin(reconcilers.of(brokers, &member).catch_up(term.began)).await
+        };
+        if join(has_caught_up, round).await.0 {
+            replica.set_away(false);
         }
-        if is_returning || now >= term.next_round {
-            term.next_round = now + ROUND_INTERVAL / 2;
-            Box::pin(term.consumers.take_round(brokers, &member)).await;
-        }
-        replica.set_away(false);
     }
 
     fn follow(&mut self, member: &Member) {

@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{self, ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::fs::{FileType, fstat};
@@ -69,10 +70,16 @@ impl OutputPipe {
     }
 }
 
-/// Returns true if standard output is the standard input of another process, as in a shell's pipeline.
+/// Returns true if another program reads standard output as its input: in a shell's pipeline, through `<(...)`, or by the pipe's name.
 #[expect(clippy::disallowed_methods, reason = "it asks about the host's processes, outside the simulator")]
 fn has_own_reader() -> bool {
     let Ok(pipe) = fs::read_link("/proc/self/fd/1") else { return false };
-    let mut processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    processes.any(|process| fs::read_link(process.path().join("fd/0")).is_ok_and(|input| input == pipe))
+    let reads_pipe = |process: &Path| {
+        let arguments = fs::read_to_string(process.join("cmdline")).unwrap_or_default();
+        let mut inputs =
+            arguments.split('\0').filter_map(|argument| Some(argument.rsplit_once("/fd/")?.1)).chain(["0"]);
+        inputs.any(|number| fs::read_link(process.join("fd").join(number)).is_ok_and(|input| input == pipe))
+    };
+    pipe.is_absolute()
+        || fs::read_dir("/proc").into_iter().flatten().flatten().any(|process| reads_pipe(&process.path()))
 }

@@ -116,7 +116,7 @@ fn readers_that_began_during_an_outage_get_all_later_messages_of_that_broker_gro
     Client::of_a(&cluster).commit("ledger", 0);
     let mut broadcaster = Client::of_a(&cluster);
     broadcaster.join("screens", "screen", "BROADCASTING");
-    wait_until("the consumer group", || cluster.run(1, "group show screens --broker broker-a").0 == 0);
+    wait_until("the consumer group", || cluster.run(1, "group list").1.contains("screens"));
     cluster.start(&[4]);
     Client::of_b(&cluster).send("first");
     cluster.kill(4);
@@ -127,6 +127,7 @@ fn readers_that_began_during_an_outage_get_all_later_messages_of_that_broker_gro
     let end = client.offset(request::GET_MAX_OFFSET, "screens").unwrap();
     client.join("screens", "screen", "BROADCASTING");
     assert_eq!(client.read("screens", end), ["first", "second"]);
+    assert!(client.read("screens", end).is_empty(), "only its first pull is sent back");
     assert_eq!(
         client.offset(request::QUERY_CONSUMER_OFFSET, "ledger"),
         None,
@@ -151,8 +152,30 @@ fn stopped_group_gets_the_messages_of_a_broker_group_to_which_mqadmin_has_added_
     age_queue(&cluster);
     client.send("owed");
     wait_until("the start", || client.offset(request::QUERY_CONSUMER_OFFSET, "ledger") == Some(1));
+    assert_eq!(cluster.json(1, "group show ledger")["lag"], 1);
+    cluster.succeed(1, "offset copy ledger copy --yes");
+    assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "copy"), Some(1));
     cluster.succeed(1, "offset delete ledger Sales --yes");
     wait_until("the end of the claim", || client.offset(request::QUERY_CONSUMER_OFFSET, "ledger").is_none());
+}
+
+#[test]
+fn awaited_group_keeps_its_start_through_overlapping_outages_and_holds_up_a_retirement() {
+    let mut cluster = with_two_groups();
+    age_queue(&cluster);
+    cluster.kill(4);
+    cluster.succeed(1, "group create late --broker broker-a");
+    Client::of_a(&cluster).commit("late", 0);
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    cluster.start(&[4]);
+    Client::of_b(&cluster).send("owed");
+    cluster.kill(4);
+    cluster.start(&[1, 2, 3, 4]);
+    wait_until("the start", || {
+        Client::of_b(&cluster).offset(request::QUERY_CONSUMER_OFFSET, "late") == Some(1)
+    });
+    cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
+    wait_until("the reason", || cluster.succeed(1, "cluster layout").contains("the consumer group late"));
 }
 
 #[test]
@@ -173,18 +196,23 @@ fn returning_broker_group_knows_its_lanes_before_it_takes_a_message() {
 }
 
 #[test]
-fn delayed_message_that_becomes_due_does_not_undo_a_missed_deletion() {
+fn missed_deletion_judges_a_delayed_message_by_the_time_of_its_send() {
     let mut cluster = with_two_groups();
     cluster.succeed(1, "message send Sales reminder --queue broker-b/0 --delay 2s");
+    cluster.succeed(1, "topic create Used --queues 1");
     cluster.kill(4);
+    cluster.run(1, "topic delete Used --yes");
     cluster.run(1, "topic delete Sales --yes");
     FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
     cluster.start(&[4]);
     wait_until("the delivery", || {
         Client::of_b(&cluster).offset(request::GET_MAX_OFFSET, "ledger") == Some(1)
     });
+    let waiting = "a=shop b=Used c=TBW102 d=1 e=0 f=0 g=1000 h=0 i=DELAY\u{1}18";
+    assert_eq!(Client::of_b(&cluster).call(request::SEND_MESSAGE_V2, waiting, "newer").code, 0);
     cluster.start(&FOUNDERS);
-    wait_until("the deletion", || !cluster.succeed(4, "topic list --broker broker-b").contains("Sales"));
+    wait_until("the deletion", || !cluster.succeed(4, "topic list").contains("Sales"));
+    assert!(cluster.succeed(4, "topic list").contains("Used"));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
+use raftmq_raft::Purpose;
 
 use super::Broker;
 use crate::clients::{Connection, SubscriptionLookup};
@@ -12,6 +13,7 @@ use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
 use crate::consume::owed::{ConsumeState, PassReason, consume_state_of, pass_reason_of};
 use crate::error::{Error, FilterError};
+use crate::leader::{Entry, Leadership};
 use crate::queue::filter::Filter;
 use crate::queue::retry_queues::GroupTopic;
 use crate::queue::stale_offsets::GroupPlace;
@@ -199,6 +201,19 @@ impl<C: Connection> Broker<C> {
             }
         }
         Ok(())
+    }
+
+    pub(super) async fn change_barriers(
+        &self,
+        command: impl FnOnce(u64) -> BarrierCommand,
+    ) -> Result<(), Error> {
+        let leadership = Leadership::current(&self.replica)?;
+        let command = command(self.replica.store().max_physical_offset());
+        leadership
+            .write(Entry::command::<Barriers>(Purpose::Consumption, &command)?)
+            .in_time()
+            .await
+            .map(drop)
     }
 
     /// Returns the sorted names of the consumer groups that have offsets in a topic, subscribe to it, or are bound to it.

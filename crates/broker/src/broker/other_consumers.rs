@@ -11,6 +11,7 @@ use crate::clients::Connection;
 use crate::consume::broadcasters::write_in_parts;
 use crate::error::Error;
 use crate::leader::Leadership;
+use crate::limits::AWAITED_READERS_MAX;
 use crate::metadata::DrainProgress;
 use crate::queue::QueueKind;
 use crate::state::{AwaitedReader, Named, NamedCommand, ReaderKey, State};
@@ -56,8 +57,8 @@ pub struct OtherReader {
 #[derive(Debug)]
 pub struct OtherReaders {
     pub readers: BTreeMap<String, OtherReader>,
-    /// False if some broker group has not reported.
-    pub is_complete: bool,
+    /// The broker groups that do not answer, each with the end of the own log before its last report.
+    pub silent: BTreeMap<String, u64>,
 }
 
 impl<C: Connection> Broker<C> {
@@ -86,7 +87,8 @@ impl<C: Connection> Broker<C> {
         let state = self.replica.state();
         let mut begun: Vec<_> = state.broadcasters.all().iter().map(|known| known.name.clone()).collect();
         state.offsets.for_each_name(|group, topic| {
-            if !QueueKind::of_topic(topic).is_retries() {
+            // A lane has its own start.
+            if !QueueKind::of_topic(topic).is_retries() && !state.groups.is_lane(group) {
                 begun.push(ReaderKey { group, topic, broadcaster: None }.name());
             }
         });
@@ -105,36 +107,46 @@ impl<C: Connection> Broker<C> {
         let state = self.replica.state();
         let own = self.readers();
         let now_ms = self.replica.group().clock().now_ms();
-        let is_missing = |name: &str| own.get(name) < others.readers.get(name).map(|other| &other.status);
-        let new = others.readers.iter().filter(|(name, _)| {
-            is_missing(name)
+        // A broadcasting consumer can have kept its connection through an outage, and still have lost its route.
+        let best = if self.replica.is_returning() { ReaderStatus::Begun } else { ReaderStatus::Broadcasting };
+        let missing = others.readers.iter().filter(|(name, other)| {
+            own.get(*name).map(|status| best.min(*status)) < Some(other.status)
                 && state.topics.has(ReaderKey::of_name(name).topic)
-                && !state.awaited_readers.has(name)
         });
-        let mut commands: Vec<_> = new
-            .map(|(name, other)| {
-                NamedCommand::Put(AwaitedReader { name: name.clone(), since: other.since, arrived_ms: None })
-            })
-            .collect();
+        let silent =
+            others.silent.iter().map(|(broker, since)| (ReaderKey::of_silent(broker).name(), *since));
+        let mut missing: BTreeMap<_, _> =
+            missing.map(|(name, other)| (name.clone(), other.since)).chain(silent).collect();
+        let mut commands = Vec::new();
         for known in state.awaited_readers.all() {
-            let key = known.key();
-            let has_ended = others.is_complete && !others.readers.contains_key(&known.name);
-            let has_chosen =
-                known.arrived_ms.is_some_and(|ms| now_ms - ms > ARRIVAL_MS_MAX) && !is_missing(&known.name);
-            let arrives = key.broadcaster.is_some()
+            let name = known.name.clone();
+            let has_ended = others.silent.is_empty() && !others.readers.contains_key(&name);
+            let has_chosen = known.arrived_ms.is_some_and(|ms| now_ms - ms > ARRIVAL_MS_MAX);
+            if let Some(since) = missing.remove(&name) {
+                commands.extend(
+                    known
+                        .arrived_ms
+                        .map(|_| NamedCommand::Put(AwaitedReader { name, since, arrived_ms: None })),
+                );
+            } else if has_ended || has_chosen || !lacks_offset(state, known.key()) {
+                commands.push(NamedCommand::Delete { name });
+            } else if known.key().broadcaster.is_some()
                 && known.arrived_ms.is_none()
-                && own.contains_key(&known.name)
-                && !is_missing(&known.name);
-            if has_ended || has_chosen || !lacks_offset(state, key) {
-                commands.push(NamedCommand::Delete { name: known.name.clone() });
-            } else if arrives {
+                && own.contains_key(&name)
+            {
                 commands.push(NamedCommand::Put(AwaitedReader {
+                    name,
+                    since: known.since,
                     arrived_ms: Some(now_ms),
-                    ..AwaitedReader::clone(&known)
                 }));
             }
         }
-        write_in_parts(&Leadership::current(&self.replica)?, commands).await
+        // The readers of a broker group that answers again are stored before the end of its silence.
+        let new = missing.into_iter().map(|(name, since)| NamedCommand::Add {
+            value: AwaitedReader { name, since, arrived_ms: None },
+            max: AWAITED_READERS_MAX as u32,
+        });
+        write_in_parts(&Leadership::current(&self.replica)?, new.chain(commands).collect()).await
     }
 }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_message::RecordView;
-use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
 use super::Broker;
@@ -14,12 +13,11 @@ use crate::clients::{Client, Connection, ConsumeType};
 use crate::consume::broadcasters::Roster;
 use crate::consume::owed::{Backlog, LiteLag, is_bound};
 use crate::error::Error;
-use crate::leader::{Entry, Leadership};
+use crate::leader::Leadership;
 use crate::queue::QueueKind;
 use crate::queue::reader::QueueReader;
 use crate::state::{
-    Barrier, BarrierCommand, Barriers, Broadcaster, BroadcasterKey, NewQueue, Reshaping, RoutePhase, Stage,
-    Topic,
+    Barrier, BarrierCommand, Broadcaster, BroadcasterKey, NewQueue, Reshaping, RoutePhase, Stage, Topic,
 };
 
 /// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,
@@ -256,19 +254,6 @@ impl<C: Connection> Broker<C> {
     ) -> Result<(), Error> {
         let Reshaping { id, ref topic, .. } = barrier.reshaping;
         self.change_barriers(|_| BarrierCommand::Release { id, topic: topic.clone(), readers }).await
-    }
-
-    pub(super) async fn change_barriers(
-        &self,
-        command: impl FnOnce(u64) -> BarrierCommand,
-    ) -> Result<(), Error> {
-        let leadership = Leadership::current(&self.replica)?;
-        let command = command(self.replica.store().max_physical_offset());
-        leadership
-            .write(Entry::command::<Barriers>(Purpose::Consumption, &command)?)
-            .in_time()
-            .await
-            .map(drop)
     }
 
     /// Returns the first phase of a barrier that a consumer group has not consumed on this broker group. May block on the disk.

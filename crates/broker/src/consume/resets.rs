@@ -390,7 +390,7 @@ impl OffsetResetter {
         let is_copied = |topic: &str| !is_retry_queue(topic) && is_selected(topic);
         // The offsets are read first, so a message that becomes a retry meanwhile is copied in at least one of its places.
         let lock = leadership.lock_copies().await;
-        let mut commits = state.offsets.of_group(source);
+        let mut commits = [self.queues.awaited_starts(source), state.offsets.of_group(source)].concat();
         commits.retain(|commit| is_copied(&commit.topic));
         let lane_set = state.lanes.lane_set_of(source).filter(|lane_set| lane_set.base == source);
         let mut resets = Vec::new();

@@ -83,8 +83,8 @@ impl<C: Connection> ConsumeProgress<C> {
         lite.map(|lite| LiteLag::of(&self.replica, lite)).transpose()
     }
 
-    /// Returns the topics in which a consumer group is owed messages: those in which it has offsets or retries, and those to
-    /// which its connected members subscribe.
+    /// Returns the topics in which a consumer group is owed messages: those in which it has offsets or retries or is awaited,
+    /// and those to which its connected members subscribe.
     pub fn owed_topics(&self, group: &str) -> Vec<Arc<Topic>> {
         let mut names = owed::topics_of(&self.replica, group);
         let is_ended_lane = self.replica.state().groups.get(group).is_some_and(|group| group.is_ended_lane());
@@ -92,6 +92,9 @@ impl<C: Connection> ConsumeProgress<C> {
         // A client may subscribe to the usual name of a pair's queue, although that is another group's.
         names.extend(subscribed.into_iter().filter(|name| GroupTopic::of_queue(group, name).is_none()));
         names.extend(self.parent_of(group));
+        if !is_ended_lane {
+            names.extend(self.replica.state().awaited_readers.topics_of(group));
+        }
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }
 

@@ -11,8 +11,8 @@ use raftmq_raft::CHANGE_BYTES_MAX;
 use crate::clients::{ClientCounts, ClientRegistry, Connection};
 use crate::leader::{LeaderTask, Leadership};
 use crate::limits::{
-    BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, IN_FLIGHT_MESSAGES_MAX, LEVEL_RECALLS_MAX,
-    Limits, RECALLS_MAX, REGISTRATION_BYTES_MAX, TableLimits,
+    AWAITED_READERS_MAX, BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, IN_FLIGHT_MESSAGES_MAX,
+    LEVEL_RECALLS_MAX, Limits, RECALLS_MAX, REGISTRATION_BYTES_MAX, TableLimits,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::transactions::HalfMessageLimit;
@@ -189,6 +189,13 @@ fn measure(
             count: state.broadcasters.count(),
             limit: Some(BROADCASTERS_MAX),
             remedy: "forget the consumers that will not return, with `raftmq group forget-stopped GROUP`",
+        },
+        TableUsage {
+            label: "awaited_readers",
+            what: "readers that have begun a topic only on other broker groups",
+            count: state.awaited_readers.count(),
+            limit: Some(AWAITED_READERS_MAX),
+            remedy: "delete unused consumer groups",
         },
         TableUsage {
             label: "locks",

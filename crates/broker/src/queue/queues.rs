@@ -137,9 +137,28 @@ impl QueueLookup {
     /// Returns the offset of the first message that a queue has got since a reader began its topic on another broker group. May
     /// block on the disk.
     pub fn awaited_offset(&self, reader: ReaderKey<'_>, queue_id: u32) -> Option<u64> {
-        let since = self.replica.state().awaited_readers.get(&reader.name())?.since;
+        let since = self.replica.state().awaited_readers.since(reader)?;
         let queue = self.reader(reader.topic, queue_id);
         Some(queue.offset_from(since).unwrap_or_else(|_| queue.unexpired().start))
+    }
+
+    /// Returns the [start](Self::awaited_offset) in each queue in which a consumer group is awaited. May block on the disk.
+    pub fn awaited_starts(&self, group: &str) -> Vec<OffsetCommit> {
+        let state = self.replica.state();
+        let mut starts = Vec::new();
+        for topic in &state.awaited_readers.topics_of(group) {
+            let queues = 0..state.topics.get(topic).map_or(0, |topic| topic.read_queues);
+            for queue_id in queues.filter(|id| state.offsets.get(group, topic, *id).is_none()) {
+                let offset = self.awaited_offset(ReaderKey { group, topic, broadcaster: None }, queue_id);
+                starts.extend(offset.map(|offset| OffsetCommit {
+                    group: group.to_owned(),
+                    topic: topic.clone(),
+                    queue_id,
+                    offset,
+                }));
+            }
+        }
+        starts
     }
 
     /// Returns the offset at which a consumer group should start in a queue for which it has no committed offset. Returns `None`

@@ -1,10 +1,12 @@
 //! The table of the readers that have begun a topic on another broker group, and have no place in it here. By default, such a
 //! reader would start at the end of this broker group's queues, and skip what they have got meanwhile.
 
+use std::sync::Arc;
+
 use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-use super::broadcasters::BroadcasterKey;
+use super::broadcasters::{BroadcasterKey, SEPARATOR};
 use super::named::{Named, NamedTable};
 
 /// A consumer group in one topic, or one of its broadcasting consumers.
@@ -17,6 +19,11 @@ pub struct ReaderKey<'a> {
 }
 
 impl<'a> ReaderKey<'a> {
+    /// Stands for the unknown readers of a broker group that does not answer. No consumer group has the empty name.
+    pub(crate) fn of_silent(broker: &'a str) -> Self {
+        Self { group: "", topic: "", broadcaster: Some(broker) }
+    }
+
     pub(crate) fn of_name(name: &'a str) -> Self {
         let BroadcasterKey { group, topic, client_id } = BroadcasterKey::of_name(name);
         Self {
@@ -60,3 +67,26 @@ impl Named for AwaitedReader {
 }
 
 pub type AwaitedReaders = NamedTable<AwaitedReader>;
+
+impl AwaitedReaders {
+    pub fn of_group(&self, group: &str) -> Vec<Arc<AwaitedReader>> {
+        self.with_prefix(&format!("{group}{SEPARATOR}"))
+    }
+
+    /// Returns the topics in which a consumer group as a whole is awaited.
+    pub(crate) fn topics_of(&self, group: &str) -> Vec<String> {
+        let all = self.of_group(group);
+        let keys = all.iter().map(|known| known.key()).filter(|key| key.broadcaster.is_none());
+        keys.map(|key| key.topic.to_owned()).collect()
+    }
+
+    /// Returns the physical offset from which a reader is owed messages.
+    pub(crate) fn since(&self, reader: ReaderKey<'_>) -> Option<u64> {
+        (self.version() > 0).then(|| self.get(&reader.name()))?.map(|known| known.since)
+    }
+
+    /// Returns the physical offset since which a broker group has not reported its readers.
+    pub fn silent_since(&self, broker: &str) -> Option<u64> {
+        self.since(ReaderKey::of_silent(broker))
+    }
+}

@@ -10,7 +10,7 @@ use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
 use super::named::{Named, NamedTable};
 
 /// The name of a consumer group or of a topic never has this character.
-const SEPARATOR: char = '\0';
+pub(super) const SEPARATOR: char = '\0';
 
 /// One broadcasting consumer in one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -147,6 +147,16 @@ impl<T: Named> NamedTable<T> {
         all
     }
 
+    /// Returns the entries whose names begin with a prefix.
+    pub(crate) fn with_prefix(&self, prefix: &str) -> Vec<Arc<T>> {
+        let select = |sorted: &Vec<Arc<T>>| {
+            let later = sorted[sorted.partition_point(|entry| entry.name() < prefix)..].iter();
+            later.take_while(|entry| entry.name().starts_with(prefix)).cloned().collect()
+        };
+        let selected = self.entries.read().sorted.get().map(select);
+        selected.unwrap_or_else(|| select(&self.all()))
+    }
+
     /// Returns the table's version, which is its number of changes.
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)

@@ -198,7 +198,7 @@ async fn conclude_proposal(member: &Member) -> Result<(), Problem> {
         .map_err(unavailable)
 }
 
-fn is_deletion(record: &Record) -> bool {
+pub(super) fn is_deletion(record: &Record) -> bool {
     record.is_whole() && matches!(record.subject.kind, SubjectKind::Topic | SubjectKind::Group)
 }
 

@@ -28,13 +28,15 @@ fn changes_users(request: &Request) -> bool {
     )
 }
 
-/// Returns true if the rules that a change allows replace wider ones, as far as this node knows the user.
+/// Returns true if the rules that a change allows may replace wider ones. A node without members cannot tell.
 fn narrows_rules(brokers: &Brokers, put: &PutUser) -> bool {
     let parts = UserPart::adding(put.allow.iter().filter_map(|text| Rule::parse(text, true).ok()).collect());
-    brokers.all_running().iter().any(|member| {
-        let users = member.state().users.directory();
-        parts.iter().any(|part| part.revokes(users.user(&put.name).map(AsRef::as_ref)))
-    })
+    let members = brokers.all_running();
+    members.is_empty() && !parts.is_empty()
+        || members.iter().any(|member| {
+            let users = member.state().users.directory();
+            parts.iter().any(|part| part.revokes(users.user(&put.name).map(AsRef::as_ref)))
+        })
 }
 
 fn is_revocation(brokers: &Brokers, request: &Request) -> bool {

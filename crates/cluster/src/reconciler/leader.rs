@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::apply::{Applier, is_temporary, is_valid};
+use super::apply::{Applier, is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
 use super::seeding::seed;
@@ -110,8 +110,8 @@ impl Reconciler<'_> {
         applied
     }
 
-    /// Fetches what a broker group has missed before it returned at `returned_at`. Returns true once its consumer groups are up to
-    /// date, as far as the others have answered.
+    /// Fetches what a broker group has missed before it returned at `returned_at`. Returns true once its consumer groups and
+    /// deletions are up to date, as far as the others have answered.
     pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
         let Self { brokers, member, memory } = self;
         let hear_all = async {
@@ -125,11 +125,11 @@ impl Reconciler<'_> {
         };
         let deadline = returned_at + RETURN_PATIENCE;
         let has_merged = Instant::now() >= deadline || timeout_at(deadline, hear_all).await != Ok(false);
-        let lacks_groups = member.state().records.read(|stored| {
+        let is_behind = member.state().records.read(|stored| {
             let mut pending = stored.pending.iter().filter_map(|number| stored.set.get(*number));
-            pending.any(|record| record.subject.kind == SubjectKind::Group)
+            pending.any(|record| record.subject.kind == SubjectKind::Group || is_deletion(record))
         });
-        has_merged && (!lacks_groups || self.apply_pending().await.is_ok())
+        has_merged && (!is_behind || self.apply_pending().await.is_ok())
     }
 
     /// Only a search asks the brokers that have had no records so far.

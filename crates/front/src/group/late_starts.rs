@@ -24,47 +24,57 @@ pub(crate) struct LateStart {
     pub(crate) offset: u64,
 }
 
-#[derive(Clone)]
-enum Stage {
-    Offered(LateStart),
-    /// The client has had its choice, so it means the end when it asks for it.
-    Chosen,
-    ToldEnd(u64),
-    Reading,
+#[derive(Default)]
+pub(crate) struct LateStarts {
+    /// The connections that have asked for an offset. An entry is `None` if there is no start to take.
+    offers: Mutex<RecentMap<u64, Option<LateStart>, STARTS_MAX>>,
+    /// The ends of queues that clients were told.
+    ends: Mutex<RecentMap<u64, (), STARTS_MAX>>,
+    /// The consumers that have pulled a queue.
+    readers: Mutex<RecentMap<u64, (), STARTS_MAX>>,
 }
 
-#[derive(Default)]
-pub(crate) struct LateStarts(Mutex<RecentMap<u64, Stage, STARTS_MAX>>);
-
 impl LateStarts {
-    /// Notes that a client has asked for its offset.
     pub(crate) fn offer(&self, starter: Starter<'_>, start: Option<LateStart>) {
-        self.0.lock().insert(hash_of(starter), start.map_or(Stage::Chosen, Stage::Offered));
+        self.offers.lock().insert(hash_of(starter), start);
     }
 
     /// Returns the start that can take the place of the queue's end in one answer.
     pub(crate) fn take(&self, starter: Starter<'_>) -> Option<LateStart> {
         let key = hash_of(starter);
-        let mut starts = self.0.lock();
-        let Stage::Offered(start) = starts.get(&key)?.clone() else { return None };
-        starts.insert(key, Stage::Chosen);
+        let mut offers = self.offers.lock();
+        let start = offers.get(&key)?.clone()?;
+        offers.insert(key, None);
         Some(start)
     }
 
+    /// Returns true if the client has had its offer, and so means the end if it pulls there.
+    pub(crate) fn has_chosen(&self, starter: Starter<'_>) -> bool {
+        self.offers.lock().get(&hash_of(starter)).is_some()
+    }
+
     pub(crate) fn note_end(&self, starter: Starter<'_>, end: u64) {
-        let key = hash_of(starter);
-        let mut starts = self.0.lock();
-        if !matches!(starts.get(&key), Some(Stage::Chosen)) {
-            starts.insert(key, Stage::ToldEnd(end));
+        self.ends.lock().insert(hash_of((starter.topic, starter.queue_id, end)), ());
+    }
+
+    /// Returns true for a consumer's first pull if that is at an end which a client was told. Any other pull is noted.
+    pub(crate) fn begins_at_end(&self, starter: Starter<'_>, group: &str, offset: u64) -> bool {
+        if self.readers.lock().get(&hash_of((starter, group))).is_some() {
+            return false;
         }
+        let is_end = self.ends.lock().get(&hash_of((starter.topic, starter.queue_id, offset))).is_some();
+        if !is_end {
+            self.note_pull(starter, group);
+        }
+        is_end
     }
 
-    /// Returns true if a pull begins at the end that its client was told.
-    pub(crate) fn is_at_end(&self, starter: Starter<'_>, offset: u64) -> bool {
-        matches!(self.0.lock().get(&hash_of(starter)), Some(Stage::ToldEnd(end)) if *end == offset)
+    /// A consumer can keep its connection through an outage, and begin its queues anew after it.
+    pub(crate) fn forget_pulls(&self) {
+        *self.readers.lock() = RecentMap::default();
     }
 
-    pub(crate) fn note_pull(&self, starter: Starter<'_>) {
-        self.0.lock().insert(hash_of(starter), Stage::Reading);
+    pub(crate) fn note_pull(&self, starter: Starter<'_>, group: &str) {
+        self.readers.lock().insert(hash_of((starter, group)), ());
     }
 }

@@ -134,7 +134,7 @@ impl RequestSpec {
     pub(crate) fn waits_for_return(&self) -> bool {
         use ProtectedResource::{GroupAndPoppedTopic, GroupAndTopic};
         matches!(self.permission.0, SentTopic | GroupAndTopic | GroupAndPoppedTopic)
-            || self.code == HEART_BEAT
+            || [HEART_BEAT, END_TRANSACTION].contains(&self.code)
     }
 
     /// Returns true if the request adds messages to the log each time that it runs.

@@ -207,7 +207,9 @@ async fn progress_without_messages_is_applied() {
     .await;
     f.wait_until(|f| f.state.delay.timer_progress().scanned == 1).await;
     let log = f.group.store().log();
-    let last = log.frame(log.last().unwrap().index).unwrap().unwrap();
+    // The leader's tasks may have written commands since.
+    let mut frames = (0..=log.last().unwrap().index).rev().map(|index| log.frame(index).unwrap().unwrap());
+    let last = frames.find(|frame| frame.header.kind != raftmq_store::FrameKind::Command).unwrap();
     assert_eq!((last.header.kind, last.records().len()), (raftmq_store::FrameKind::Messages, 0));
     let f = f.restart().await;
     assert_eq!(f.state.delay.timer_progress().scanned, 1);

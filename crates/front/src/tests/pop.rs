@@ -388,7 +388,8 @@ async fn commit_of_earlier_messages_makes_no_later_acknowledgement_fail() {
     let mut puller = f.client().await;
     for round in 0..20 {
         let held = client.pop(pop_of(8)).await;
-        let offset = (8 * round + 2).to_string();
+        // A commit that comes after all acknowledgements sets the next round back.
+        let offset = held[2].ack.offset.to_string();
         let fields = [("consumerGroup", "G"), ("topic", "T"), ("queueId", "0"), ("commitOffset", &offset)];
         puller.write([Command::request(request::UPDATE_CONSUMER_OFFSET, fields.into_iter().collect())]).await;
         client.write(held.iter().map(Held::acknowledgement)).await;

@@ -346,6 +346,9 @@ pub struct Group {
     /// The topics for which the consumers have more different filters than the broker can record.
     #[serde(default)]
     pub topics_with_too_many_filters: Vec<String>,
+    /// The filters whose consumers have left, and at whose messages the remaining consumers wait, because nothing can be deferred.
+    #[serde(default)]
+    pub awaited_filters: Vec<String>,
     /// One list of client ids for each set of consumers with equal subscriptions; empty if all agree.
     pub conflicts: Vec<Vec<String>>,
     /// The topics whose permission keeps consumers from reading.

@@ -531,6 +531,10 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
             tr!("finding-deferring-suspended-remedy"),
         ));
     }
+    found.extend(group.awaited_filters.iter().filter(|_| group.summary.lag > 0).map(|filter| {
+        let text = tr!("finding-filter-awaited", group = group.summary.name, filter);
+        Finding::new(FindingName::DeferringSuspended, Warning, text, tr!("finding-filter-awaited-remedy"))
+    }));
     found.extend(group.topics_with_too_many_filters.iter().map(|topic| {
         Finding::new(
             FindingName::TooManyFilters,

@@ -223,6 +223,8 @@ impl Merge for Group {
         );
         let drains = self.drains.drain(..).chain(other.drains);
         self.drains = combined(drains, |drain| drain.consumer.clone(), |all, one| all.is_done &= one.is_done);
+        self.awaited_filters =
+            combined(self.awaited_filters.drain(..).chain(other.awaited_filters), String::clone, |_, _| {});
         self.is_deferring_suspended |= other.is_deferring_suspended;
         self.is_order_blocked_by_lanes |= other.is_order_blocked_by_lanes;
         let topics = self.topics_with_too_many_filters.drain(..).chain(other.topics_with_too_many_filters);

@@ -65,6 +65,7 @@ pub(super) async fn run_schedule<L: DeliverySchedule + Send + 'static>(
     let mut limit = default_limit;
     let mut has_failed = false;
     while leadership.wait_until_ready().await {
+        driver.replica.wait_for_return().await;
         // During a handover, other broker groups deliver the messages.
         if driver.replica.state().handover.change().is_some() {
             tokio::time::sleep(DELIVERY_SLEEP_MAX).await;

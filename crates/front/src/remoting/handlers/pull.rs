@@ -74,7 +74,7 @@ pub(crate) async fn serve_pull(
     let mut header = PullHeader::decode(command)?;
     let PullHeader { consumer_group, topic, queue_id, .. } = &header;
     let starter = Starter { connection: channel.id, topic, queue_id: *queue_id };
-    if context.late_starts.is_at_end(starter, header.queue_offset.cast_unsigned()) {
+    if context.late_starts.begins_at_end(starter, consumer_group, header.queue_offset.cast_unsigned()) {
         before_waiting();
         if let Some(offset) = Box::pin(restart_of_first_pull(context, starter, &header)).await? {
             let remark = "the consumer is owed earlier messages";

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftmq_broker::clients::Connection;
+use raftmq_broker::clients::{Connection, ConsumeType};
 use raftmq_broker::consume::offsets::initial_offset;
 use raftmq_broker::state::ReaderKey;
 use raftmq_message::topic::is_retry_queue;
@@ -68,27 +68,34 @@ pub(super) async fn restart_of_first_pull(
     let group = header.consumer_group.to_string();
     let topic = header.topic.to_string();
     let clients = context.broker.clients();
-    // The application of any other consumer chooses each offset itself.
-    let is_managed =
+    let needs_heartbeat =
         header.sys_flag & pull_flag::SUBSCRIPTION == 0 || header.sys_flag & pull_flag::LITE_PULL != 0;
-    if !is_managed {
-        return Ok(None);
-    }
     let mut consumers = clients.consumer_clients(&group).into_iter();
     let Some(own) = consumers.find(|client| client.connection.id() == starter.connection) else {
-        // Only its heartbeat tells which consumer this is.
-        let is_awaited = |ReaderKey { group: awaited, broadcaster, .. }: ReaderKey<'_>| {
-            awaited == group && broadcaster.is_some()
-        };
-        return match context.state.awaited_readers.count_where(|reader| is_awaited(reader.key())) {
-            0 => Ok(None),
-            _ => Err(Refusal::new(response::SUBSCRIPTION_NOT_EXIST, "the consumer has not registered yet")),
+        // Only its heartbeat tells which broadcasting consumer this is.
+        let awaited = context.state.awaited_readers.of_group(&group);
+        return match needs_heartbeat && awaited.iter().any(|reader| reader.key().broadcaster.is_some()) {
+            true => {
+                Err(Refusal::new(response::SUBSCRIPTION_NOT_EXIST, "the consumer has not registered yet"))
+            }
+            false => Ok(None),
         };
     };
-    if clients.subscription_version(&group, &topic).is_none() {
+    // The application of any other consumer chooses each offset itself.
+    let is_managed = clients.subscription_version(&group, &topic).is_some()
+        && (needs_heartbeat
+            || clients
+                .consume_settings(&group)
+                .is_some_and(|settings| settings.kind == ConsumeType::Passively));
+    let broadcaster = clients.is_broadcasting(&group).then_some(own.id);
+    let has_place = || {
+        context.late_starts.has_chosen(starter)
+            || context.broker.offsets().get(&group, &topic, starter.queue_id.cast_unsigned()).is_some()
+    };
+    if !is_managed || broadcaster.is_none() && has_place() {
+        context.late_starts.note_pull(starter, &group);
         return Ok(None);
     }
-    let broadcaster = clients.is_broadcasting(&group).then_some(own.id);
     let queue_id = starter.queue_id;
     let lookup = move |context: &GroupContext| {
         let queues = context.broker.queues();
@@ -100,13 +107,11 @@ pub(super) async fn restart_of_first_pull(
             );
         }
         match start_of(context, &group, &topic, queue_id)? {
-            Start::AtLatest(offset) if context.broker.offsets().get(&group, &topic, id).is_none() => {
-                Some(offset)
-            }
-            _ => None,
+            Start::AtLatest(offset) => Some(offset),
+            Start::Fixed(_) => None,
         }
     };
     let start = context.run_patient_lookup(lookup).await?;
-    context.late_starts.note_pull(starter);
+    context.late_starts.note_pull(starter, &header.consumer_group);
     Ok(start.filter(|start| start.cast_signed() < header.queue_offset))
 }

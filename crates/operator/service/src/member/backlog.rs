@@ -51,6 +51,20 @@ impl LocalMember {
         BTreeSet::from_iter(behind.map(|commit| commit.topic)).into_iter().collect()
     }
 
+    /// Finds a consumer group that has begun a topic only on another broker group, and is owed messages in a selected queue here.
+    pub(super) fn awaited_backlog(
+        &self,
+        is_selected: impl Fn(&OffsetCommit) -> bool,
+    ) -> Option<OffsetCommit> {
+        let queues = self.broker().queues();
+        let all = self.state().awaited_readers.all();
+        let groups = BTreeSet::from_iter(all.iter().map(|known| known.key().group));
+        let mut starts = groups.into_iter().flat_map(|group| queues.awaited_starts(group));
+        starts.find(|start| {
+            is_selected(start) && start.offset < queues.offset_bounds(&start.topic, start.queue_id).1
+        })
+    }
+
     /// Returns true if a group has unconsumed messages in a queue that it may want.
     pub(super) fn is_behind(&self, group: &str, topic: &str, queue_id: u32) -> bool {
         let backlog = self.backlog(group, topic, queue_id);

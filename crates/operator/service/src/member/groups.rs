@@ -135,6 +135,13 @@ impl LocalMember {
         }
     }
 
+    fn awaited_filters(&self, group: &SubscriptionGroup) -> Vec<String> {
+        let can_defer = self.state().groups.has(&group.name) && group.lite().is_none();
+        let known = self.state().deployments.get(&group.name).filter(|_| !can_defer).unwrap_or_default();
+        let departed = known.filters.iter().filter(|filter| filter.departure.is_some());
+        departed.map(|filter| format!("{}: {}", filter.topic, filter.expression)).collect()
+    }
+
     /// Returns the lanes of a base group, including those that have ended.
     fn lanes_of(&self, base: &str) -> Vec<Lane> {
         let groups = self.state().groups.all();
@@ -292,6 +299,7 @@ impl LocalMember {
             subscriptions: self.subscriptions_of(name),
             lanes: self.lanes_of(name),
             drains: self.drains_of(&group),
+            awaited_filters: self.awaited_filters(&group),
             is_deferring_suspended: !self.state().deferred.has_room(name),
             is_order_blocked_by_lanes: self.broker().locks().waits_for_lanes(name),
             topics_with_too_many_filters: self

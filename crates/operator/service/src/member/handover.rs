@@ -82,7 +82,10 @@ impl LocalMember {
         let oldest = lagging.collect::<Result<Vec<_>, _>>()?.into_iter().max_by_key(|group| group.lag_ms);
         let has_transactions = !transactions.items.is_empty();
         let has_old_lag = oldest.as_ref().is_some_and(|group| group.lag_ms > FRESH_LAG_MS);
-        let hidden = self.hidden_backlog();
+        let hidden = self.hidden_backlog().or_else(|| {
+            let start = self.awaited_backlog(|start| self.is_application_topic(&start.topic))?;
+            Some(Laggard::Hidden { group: start.group, topic: start.topic })
+        });
         let is_nearly_empty = !has_old_lag
             && hidden.is_none()
             && !has_transactions

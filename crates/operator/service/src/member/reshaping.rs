@@ -232,6 +232,9 @@ impl LocalMember {
                 && (topic.write_queues..topic.read_queues)
                     .any(|queue| self.is_behind(group, &topic.name, queue))
         };
-        self.broker().readers_of(&topic.name).into_iter().find(lags)
+        let awaited = || {
+            self.awaited_backlog(|start| start.topic == topic.name && start.queue_id >= topic.write_queues)
+        };
+        self.broker().readers_of(&topic.name).into_iter().find(lags).or_else(|| Some(awaited()?.group))
     }
 }

@@ -11,7 +11,9 @@ use raftmq_broker::state;
 use raftmq_broker::state::perm;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::{is_dead_letter_queue, is_retry_or_dead_letter_queue};
+use raftmq_message::topic::{
+    SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, is_dead_letter_queue, is_retry_or_dead_letter_queue,
+};
 
 use super::backlog::Backlog;
 use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
@@ -247,31 +249,28 @@ impl LocalMember {
         if *kind == state::SubjectKind::Group {
             return !self.broker().clients().consumer_clients(name).is_empty();
         }
+        // A delayed message counts by its original, if the log reaches back far enough.
+        let has_originals = self.broker().queues().earliest_store_time().is_some_and(|ms| ms <= time_ms);
+        let is_for_topic = |record: &RecordView<'_>| record.property(names::REAL_TOPIC) == Some(name);
+        self.has_message_since(name, time_ms, |record| !has_originals || !is_for_topic(record))
+            || [TIMER_TOPIC, SCHEDULE_TOPIC, TRANS_HALF_TOPIC]
+                .iter()
+                .any(|waiting| self.has_message_since(waiting, time_ms, is_for_topic))
+    }
+
+    fn has_message_since(&self, topic: &str, time_ms: i64, counts: impl Fn(&RecordView<'_>) -> bool) -> bool {
         let lookup = self.broker().queues();
-        let queues = self.existing_topic_or_light_queue(name).map_or(0, |topic| topic.queues());
-        let stored = self.broker().replica().store().queues_of(name).into_keys();
+        let queues = self.existing_topic_or_light_queue(topic).map_or(0, |topic| topic.queues());
+        let stored = self.broker().replica().store().queues_of(topic).into_keys();
         (0..queues).chain(stored.filter(|queue| *queue >= queues)).any(|queue| {
-            let (min, max) = lookup.offset_bounds(name, queue);
+            let (min, max) = lookup.offset_bounds(topic, queue);
             let is_later = |offset: &u64| {
-                lookup.store_time_at(name, queue, *offset).is_none_or(|stored_ms| stored_ms > time_ms)
+                lookup.store_time_at(topic, queue, *offset).is_none_or(|stored_ms| stored_ms > time_ms)
             };
             (min..max).rev().take_while(is_later).any(|offset| {
-                let record = self.record(name, queue, offset).ok();
-                record
-                    .and_then(|record| sent_ms(&RecordView::parse(&record).ok()?))
-                    .is_none_or(|ms| ms > time_ms)
+                let record = self.record(topic, queue, offset).ok();
+                record.and_then(|record| Some(counts(&RecordView::parse(&record).ok()?))).unwrap_or(true)
             })
         })
-    }
-}
-
-/// Returns the time at which a message was sent. A delayed or transactional one enters its queue later.
-fn sent_ms(record: &RecordView<'_>) -> Option<i64> {
-    match record.property(names::TIMER_ENQUEUE_MS) {
-        Some(ms) => ms.parse().ok(),
-        None if record.property(names::REAL_TOPIC).is_some() || record.prepared_transaction_offset() > 0 => {
-            Some(record.born_timestamp_ms())
-        }
-        None => Some(record.store_timestamp_ms()),
     }
 }
