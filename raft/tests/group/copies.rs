@@ -129,7 +129,9 @@ async fn running_member_that_was_replaced_by_its_copy_restarts() {
     let config = GroupConfig { can_lead: false, ..group_config(3, &members, dir.path()) };
     let original = start_at(&hidden, config).await;
     let others = [start(1, &members, dir.path()).await, start(2, &members, dir.path()).await];
-    let first = wait_for_leader(&others).await;
+    // The copy must not lack the entries with which the group forms.
+    let first = wait_until_formed(&[others[0].clone(), others[1].clone(), original.clone()]).await;
+    first.wait_for_first_feature_level().await;
     send_messages(&first, 0, &bodies("a", 1)).await;
     wait_until("a member with the message", || read_all(&original, 0).len() == 1).await;
     forwarding.abort();
