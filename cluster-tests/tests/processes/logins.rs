@@ -618,3 +618,14 @@ fn mqadmin_leaves_a_stopped_broker_group_a_super_user() {
     wait_until("the login", || broker_code(b, NEXT_ADMIN) == ACCEPTED);
     assert_eq!(broker_code(b, FIRST_ADMIN), REFUSED);
 }
+
+#[test]
+fn repeated_import_leaves_a_user_disabled_on_one_broker_group() {
+    let cluster = separate_groups();
+    cluster.manage(1, "user set client --enabled false --broker broker-b --yes");
+    cluster.manage(1, "config import plain_acl.yml");
+    assert_eq!(
+        [1, 2].map(|node| broker_code(cluster.address(node, PortKind::Client), FIRST_CLIENT)),
+        [ACCEPTED, REFUSED]
+    );
+}

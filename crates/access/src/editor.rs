@@ -128,7 +128,7 @@ impl Editor<'_> {
             let successors = rules_like(old, &added);
             let actions = actions_where(old, |action| {
                 let mut named = successors.iter().filter(|new| new.actions.contains(action));
-                !named.any(|new| new.allows || has_sources_of(new, old))
+                !named.any(|new| has_sources_of(new, old))
             });
             actions.filter(|_| !successors.is_empty()).map(|actions| Rule { actions, ..old.clone() })
         });

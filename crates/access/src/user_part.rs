@@ -52,6 +52,10 @@ pub enum UserPart {
     OnlyResources(BTreeSet<ResourcePattern>),
     /// Has an effect only where it takes a right away. Its writer cannot tell, as it may have lost that right earlier.
     IfRevoking(Box<UserPart>),
+    /// Creates the user, and leaves an existing one alone.
+    IfMissing(User),
+    /// Creates or replaces the user. An existing one keeps what an imported account cannot state: its limits, and being disabled.
+    Account(User),
 }
 
 impl User {
@@ -133,13 +137,15 @@ impl UserPart {
             Self::AddedRules(resource, rules) => {
                 // A newer part of the same name undoes or repeats all that this one has done.
                 let reach = |rule: &Rule| {
-                    let sources = rule.sources.iter().filter(|_| !rule.allows).map(ToString::to_string);
+                    let sources = rule.sources.iter().map(ToString::to_string);
                     let tier = rule.is_default.then(|| "default".to_owned());
                     Vec::from_iter(rule.actions.names().into_iter().chain(sources).chain(tier)).join(",")
                 };
                 return format!("rules/{resource} {}", Vec::from_iter(rules.iter().map(reach)).join(" "));
             }
             Self::Policy { resource, is_default, .. } => return format!("policy/{resource} {is_default}"),
+            Self::IfMissing(_) => "if missing",
+            Self::Account(_) => "account",
             Self::NoRules => "no rules",
             Self::OnlyResources(_) => "only resources",
             Self::IfRevoking(part) => return part.name() + "?",
@@ -147,7 +153,7 @@ impl UserPart {
         .to_owned()
     }
 
-    /// Only [`Self::Whole`] creates a user.
+    /// Only the parts that hold a whole user create one.
     pub fn apply(self, user: &mut Option<User>) {
         match (self, user) {
             (Self::Whole(whole), user) => *user = whole,
@@ -159,7 +165,11 @@ impl UserPart {
                     part.apply(user);
                 }
             }
-            (_, None) => {}
+            (Self::IfMissing(new) | Self::Account(new), user @ None) => *user = Some(new),
+            (_, None) | (Self::IfMissing(_), _) => {}
+            (Self::Account(new), Some(user)) => {
+                *user = User { is_enabled: user.is_enabled, limits: user.limits, ..new }
+            }
             (Self::OnlyResources(kept), Some(user)) => {
                 user.rules.remove(|rule| rule.allows && !kept.contains(&rule.resource))
             }
@@ -200,9 +210,10 @@ impl UserPart {
         match (self, old) {
             (Self::Whole(new), _) => new.is_none() || old.is_some(),
             (Self::IfRevoking(part), _) => part.revokes(old),
+            (Self::Account(_), _) => old.is_some(),
             (Self::Secret(_) | Self::NoPermissions(_) | Self::NoRules | Self::OnlyResources(_), _) => true,
             (Self::Super(is_granted) | Self::Enabled(is_granted), _) => !is_granted,
-            (Self::RequestRate(_) | Self::ByteRate(_), _) | (_, None) => false,
+            (Self::RequestRate(_) | Self::ByteRate(_) | Self::IfMissing(_), _) | (_, None) => false,
             (Self::Addresses(new), Some(old)) => {
                 old.trusted_addresses.iter().any(|address| !new.contains(address))
             }

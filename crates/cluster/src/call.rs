@@ -319,6 +319,9 @@ pub struct Recorded {
     pub(crate) records: Vec<Record>,
     /// The broker groups that should be running, and that fetch the records by themselves.
     pub(crate) expected: BTreeSet<String>,
+    /// The brokers that were listed once, and fetch no records: RocketMQ, or broker groups whose upgrade is not finished.
+    #[serde(default)]
+    pub(crate) without_records: BTreeSet<String>,
 }
 
 /// The place of a change in the journal.

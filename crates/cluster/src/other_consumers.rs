@@ -75,7 +75,14 @@ impl OtherConsumers {
             .peers
             .values()
             .map(|peer| peer.stamp.filter(|_| !peer.is_silent))
-            .chain([leader.state().topics.version(), leader.state().broadcasters.version()].map(Some))
+            .chain(
+                [
+                    leader.state().topics.version(),
+                    leader.state().broadcasters.version(),
+                    leader.replica().store().children().totals().0 as u64,
+                ]
+                .map(Some),
+            )
             .collect();
         if self.stored != sources || self.stored_at.elapsed() >= REVIEW_INTERVAL {
             if let Err(problem) = leader.await_readers(self.readers()).await {

@@ -179,6 +179,23 @@ fn awaited_group_keeps_its_start_through_overlapping_outages_and_holds_up_a_reti
 }
 
 #[test]
+fn retirement_waits_for_a_device_that_has_begun_a_light_queue_only_elsewhere() {
+    let cluster = with_two_groups();
+    let commit = |mut client: Client, device, offset| {
+        let fields = format!("consumerGroup=%LMQ%{device} topic=%LMQ%news commitOffset={offset}");
+        assert_eq!(client.call(request::UPDATE_CONSUMER_OFFSET, &fields, "").code, 0);
+    };
+    commit(Client::of_a(&cluster), "offline", 0);
+    cluster
+        .succeed(1, "message send Sales news --queue broker-b/0 --property INNER_MULTI_DISPATCH=%LMQ%news");
+    commit(Client::of_b(&cluster), "online", 1);
+    cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
+    wait_until("the reason", || cluster.succeed(1, "cluster layout").contains("the light queue %LMQ%news"));
+    commit(Client::of_b(&cluster), "offline", 1);
+    assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
+}
+
+#[test]
 fn returning_broker_group_knows_its_lanes_before_it_takes_a_message() {
     let mut cluster = with_two_groups();
     cluster.kill(4);

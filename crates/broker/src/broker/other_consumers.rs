@@ -14,7 +14,8 @@ use crate::leader::Leadership;
 use crate::limits::AWAITED_READERS_MAX;
 use crate::metadata::DrainProgress;
 use crate::queue::QueueKind;
-use crate::state::{AwaitedReader, Named, NamedCommand, ReaderKey, State};
+use crate::replica::Replica;
+use crate::state::{AwaitedReader, Named, NamedCommand, ReaderKey};
 
 const READERS_PER_REPORT_MAX: usize = 10_000;
 /// The stamp does not show every change of the readers, so it also changes at this interval.
@@ -111,7 +112,7 @@ impl<C: Connection> Broker<C> {
         let best = if self.replica.is_returning() { ReaderStatus::Begun } else { ReaderStatus::Broadcasting };
         let missing = others.readers.iter().filter(|(name, other)| {
             own.get(*name).map(|status| best.min(*status)) < Some(other.status)
-                && state.topics.has(ReaderKey::of_name(name).topic)
+                && queue_count(&self.replica, ReaderKey::of_name(name).topic) > 0
         });
         let silent =
             others.silent.iter().map(|(broker, since)| (ReaderKey::of_silent(broker).name(), *since));
@@ -128,7 +129,7 @@ impl<C: Connection> Broker<C> {
                         .arrived_ms
                         .map(|_| NamedCommand::Put(AwaitedReader { name, since, arrived_ms: None })),
                 );
-            } else if has_ended || has_chosen || !lacks_offset(state, known.key()) {
+            } else if has_ended || has_chosen || !lacks_offset(&self.replica, known.key()) {
                 commands.push(NamedCommand::Delete { name });
             } else if known.key().broadcaster.is_some()
                 && known.arrived_ms.is_none()
@@ -151,7 +152,14 @@ impl<C: Connection> Broker<C> {
 }
 
 /// Returns true if the reader's topic has a queue in which this broker group stores no offset of that reader.
-fn lacks_offset(state: &State, ReaderKey { group, topic, broadcaster }: ReaderKey<'_>) -> bool {
-    let queues = state.topics.get(topic).map_or(0, |topic| topic.queues());
-    (0..queues).any(|queue_id| broadcaster.is_some() || state.offsets.get(group, topic, queue_id).is_none())
+fn lacks_offset(replica: &Replica, ReaderKey { group, topic, broadcaster }: ReaderKey<'_>) -> bool {
+    (0..queue_count(replica, topic)).any(|queue_id| {
+        broadcaster.is_some() || replica.state().offsets.get(group, topic, queue_id).is_none()
+    })
+}
+
+/// A light queue exists only where it has got a message.
+fn queue_count(replica: &Replica, name: &str) -> u32 {
+    let of_light_queue = || replica.store().children().get(name, 0).is_some().into();
+    replica.state().topics.get(name).map_or_else(of_light_queue, |topic| topic.queues())
 }

@@ -83,7 +83,7 @@ pub async fn act_everywhere(
     {
         return fan_out.execute(None, plain).await;
     }
-    let Some((writer, Recorded { result, records, expected })) =
+    let Some((writer, Recorded { result, records, expected, without_records })) =
         find_writer(fan_out, &cluster_groups, request).await?
     else {
         return Box::pin(level9::act_everywhere(fan_out, request)).await;
@@ -113,6 +113,9 @@ pub async fn act_everywhere(
             true => results.push((name, Err(ProblemKind::Unavailable.with(absence)))),
             false => fan_out.warn(format!("{absence}.")),
         }
+    }
+    for name in without_records.iter().filter(|name| !listed.contains(&name.as_str())) {
+        fan_out.warn(tr!("answer-change-missed", name));
     }
     let is_late = |(name, result): &&(&str, Result<Value, Problem>)| {
         is_recorded(name)
@@ -175,8 +178,11 @@ pub async fn forget_separate_group(
     let broker = &retire.broker;
     let peers = Peers::listed_in(brokers, directory.clone());
     let is_placed = brokers.node.layout().is_some_and(|layout| layout.groups.contains_key(broker));
-    let own =
-        brokers.all_running().into_iter().find(|own| own.records(|set| peers.expected(set)).contains(broker));
+    let own = brokers.all_running().into_iter().find(|own| {
+        own.records(|set| {
+            peers.expected(set).contains(broker) || roster::without_records(set, u64::MAX).contains(broker)
+        })
+    });
     let Some(own) = own.filter(|_| retire.force && !is_placed && !directory.addresses.contains_key(broker))
     else {
         return Ok(None);

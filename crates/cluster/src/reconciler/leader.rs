@@ -365,7 +365,13 @@ impl Reconciler<'_> {
             recorder.note(copies.collect()).await.map_err(|error| ProblemKind::OutcomeUnknown.with(error))?;
         }
         records.truncate(SENT_RECORDS_MAX);
-        Ok(Some(Recorded { result, records, expected: member.records(|set| peers.expected(set)) }))
+        let without_records = member.records(|set| roster::without_records(set, u64::MAX));
+        Ok(Some(Recorded {
+            result,
+            records,
+            without_records,
+            expected: member.records(|set| peers.expected(set)),
+        }))
     }
 
     async fn record_users(

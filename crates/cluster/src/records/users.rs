@@ -26,6 +26,10 @@ pub enum Named {
     /// These fields, and the parts by which the user's rules have changed.
     Fields(BTreeSet<UserField>, Vec<UserPart>),
     WholeUsers,
+    /// A creation, whose repetition changes no existing user.
+    NewUser,
+    /// The values of imported accounts.
+    Accounts,
     /// The edits name all users that are to stay.
     AllUsers,
 }
@@ -87,6 +91,8 @@ impl UserChange {
                         &user.name,
                         [rules.clone(), user.parts_since(&old.with_parts(rules), named)].concat(),
                     ),
+                    (Some(_), Named::NewUser) => (&user.name, vec![UserPart::IfMissing(user.clone())]),
+                    (Some(_), Named::Accounts) => (&user.name, vec![UserPart::Account(user.clone())]),
                     _ => (&user.name, vec![UserPart::Whole(Some(user.clone()))]),
                 },
             };

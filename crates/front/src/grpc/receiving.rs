@@ -14,7 +14,7 @@ use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{ProtoDuration, ProtoMessage, ReceiptHandle, duration_from, name_of, timestamp_of};
 use raftmq_message::RecordIter;
 
-use super::call::{Answer, Call, CallResult, NODE_LANGUAGE, answer, answer_ok};
+use super::call::{Answer, Call, CallResult, NODE_LANGUAGE, RUST_LANGUAGE, answer, answer_ok};
 use super::failure::Failure;
 use super::output::message_response;
 use super::plain_bodies::PlainBodies;
@@ -45,9 +45,10 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
     }
     let group = call.consumer_group(name_of(&request.group), topic).await?;
     let is_lite = group.lite().is_some();
+    // These push consumers go on with the rest of an answer while a failed message waits for its retry.
+    let passes_failures = call.is_from_go() || [RUST_LANGUAGE, "DOTNET"].contains(&&*call.metadata.language);
     let max_messages = match request.auto_renew {
-        // Go's push consumer goes on with the rest of an answer while a failed message waits for its retry.
-        true if call.is_from_go() && (group.consume_message_orderly || is_lite) => 1,
+        true if passes_failures && (group.consume_message_orderly || is_lite) => 1,
         true => max_messages,
         false => max_messages.min(POP_MESSAGES_MAX),
     };

@@ -147,5 +147,18 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     first_pull.ext.set("consumerGroup", "pull").set("queueId", "1").set("sysFlag", "20");
     let answer = PullResponse::decode(&reconnected.call(first_pull).await).unwrap();
     assert_eq!(answer.next_begin_offset, 2, "also if it asks for the end over a new connection");
+
+    let mut fresh = f.client().await;
+    fresh.call_ok(heartbeat("fresh", consumer("G", &[("T", "*", 0)]))).await;
+    assert_eq!(first_offset(&mut fresh, "G").await, None);
+    let mut first_pull = pull("T", end_offset(&mut fresh).await, 0, "*");
+    first_pull.ext.set("queueId", "1");
+    fresh.call(first_pull).await;
+    send_to(&mut producer, 1).await;
+    assert_eq!(
+        first_offset(&mut producer, "G").await,
+        Some(3),
+        "a restart before the first commit skips nothing"
+    );
     f.stop().await;
 }

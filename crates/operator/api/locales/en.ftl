@@ -6,6 +6,7 @@ answer-archive-missing = there is no archive: start the nodes with --archive
 answer-audit-incomplete = The member at { $address } has not answered, so this list may leave out the entries that are recorded on that member's node.
 answer-broker-omitted = This result leaves out the broker group { $name }: { $problem }
 answer-cancel-delayed-done = Cancelled { $message }.
+answer-change-missed = { $name } is not running, and will not get this change, because it runs RocketMQ or has not finished its upgrade. Repeat the change when it returns, or give it up with `raftmq cluster retire-broker { $name } --force`.
 answer-change-postponed = { $name } is not running, and gets the change when it returns. If it is gone for good, run `raftmq cluster retire-broker { $name } --force`
 answer-comparison-incomplete = The broker groups could not be compared, because some of them did not answer in time: ask again.
 answer-create-topic-extends = Other broker groups already have this topic, so its settings apply. Most keys move to another queue, and may arrive out of order: `raftmq topic spread` keeps the order.

@@ -6,6 +6,7 @@ answer-archive-missing = 没有归档：请用 --archive 启动节点
 answer-audit-incomplete = { $address } 上的成员无响应，可能缺少该节点的记录。
 answer-broker-omitted = 缺少 { $name } 的数据：{ $problem }
 answer-cancel-delayed-done = 已取消 { $message }。
+answer-change-missed = { $name } 未在运行，且不会收到此变更，因为它运行的是 RocketMQ 或尚未完成升级。请在它恢复后重复此变更，或用 `raftmq cluster retire-broker { $name } --force` 放弃它。
 answer-change-postponed = { $name } 未在运行，恢复后会收到此变更。若已永久丢失，请运行 `raftmq cluster retire-broker { $name } --force`
 answer-comparison-incomplete = 部分 Broker 组未及时响应，未能比较：请稍后重试。
 answer-create-topic-extends = 其他 Broker 组已有此主题，因此新队列沿用其配置。此后生产者会把大多数分区键的消息发送到与之前不同的队列，消费者收到这些消息的顺序可能被打乱。`raftmq topic spread` 可保持顺序。

@@ -160,7 +160,8 @@ impl Caller {
         let named = |name: &str| parameters.get(name).and_then(|value| value.as_str());
         let require = |need: Need<'_>| principal.require(need, self.address.ip());
         require_others(node, request, require)?;
-        if matches!(request, Request::DiscardDeferred(all) if all.topic.is_none())
+        if matches!(request, Request::DiscardDeferred(_) | Request::CopyOffsets(_))
+            && named("topic").is_none()
             && self.is_denied_some_topic(&[Action::Update])
         {
             return Err(Denial::Forbidden {

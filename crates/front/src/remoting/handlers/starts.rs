@@ -88,15 +88,14 @@ pub(super) async fn restart_of_first_pull(
                 .consume_settings(&group)
                 .is_some_and(|settings| settings.kind == ConsumeType::Passively));
     let broadcaster = clients.is_broadcasting(&group).then_some(own.id);
-    let has_place = || {
-        context.late_starts.has_chosen(starter)
-            || context.broker.offsets().get(&group, &topic, starter.queue_id.cast_unsigned()).is_some()
-    };
-    if !is_managed || broadcaster.is_none() && has_place() {
+    let queue_id = starter.queue_id;
+    let has_offset = context.broker.offsets().get(&group, &topic, queue_id.cast_unsigned()).is_some();
+    if !is_managed || broadcaster.is_none() && has_offset {
         context.late_starts.note_pull(starter, &group);
         return Ok(None);
     }
-    let queue_id = starter.queue_id;
+    let has_chosen = context.late_starts.has_chosen(starter);
+    let pulled = header.queue_offset.cast_unsigned();
     let lookup = move |context: &GroupContext| {
         let queues = context.broker.queues();
         let id = queues.existing_queue_id(&topic, queue_id)?;
@@ -106,12 +105,36 @@ pub(super) async fn restart_of_first_pull(
                 id,
             );
         }
-        match start_of(context, &group, &topic, queue_id)? {
-            Start::AtLatest(offset) => Some(offset),
-            Start::Fixed(_) => None,
-        }
+        let start = match start_of(context, &group, &topic, queue_id) {
+            Some(Start::AtLatest(offset)) if !has_chosen => offset.min(pulled),
+            _ => pulled,
+        };
+        keep_start(context, &group, &topic, id, start);
+        Some(start)
     };
     let start = context.run_patient_lookup(lookup).await?;
     context.late_starts.note_pull(starter, &header.consumer_group);
-    Ok(start.filter(|start| start.cast_signed() < header.queue_offset))
+    Ok(start.filter(|start| *start < pulled))
+}
+
+/// Stores the start of a consumer group that has chosen the end of a queue, as a restart before its first commit would choose a
+/// later end. The topic's other queues are begun too, or they would count as added ones. May block on the disk.
+fn keep_start(context: &GroupContext, group: &str, topic: &str, queue_id: u32, offset: u64) {
+    let broker = &context.broker;
+    if !context.state.groups.has(group) || !broker.clients().starts_at_queue_end(group, topic) {
+        return;
+    }
+    let start = |id: u32| match start_of(context, group, topic, id.cast_signed()) {
+        _ if id == queue_id => offset,
+        Some(Start::Fixed(offset) | Start::AtLatest(offset)) => offset,
+        None => broker.queues().offset_bounds(topic, id).1,
+    };
+    let queues = 0..context.state.topics.get(topic).map_or(0, |topic| topic.read_queues);
+    let starts: Vec<_> = queues.map(|id| (id, start(id))).collect();
+    for (id, offset) in starts.into_iter().filter(|(id, _)| broker.offsets().get(group, topic, *id).is_none())
+    {
+        if let Err(error) = broker.commit_offset(group, topic, id, offset) {
+            return tracing::debug!(%error, group, topic, "the start of a consumer group cannot be stored");
+        }
+    }
 }

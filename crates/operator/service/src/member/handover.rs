@@ -7,11 +7,11 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use raftmq_api::{ListTransactions, Problem, ProblemKind};
-use raftmq_broker::metadata::Definition;
+use raftmq_broker::metadata::{Definition, TopicChange};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
 use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::queue::reader::QueueReader;
-use raftmq_broker::state::{HandoverCommand, Topic, perm};
+use raftmq_broker::state::{HandoverCommand, RETENTION_MS, Topic, perm};
 use raftmq_broker::{HandedOverMessage, SENDS_IN_PROGRESS_TIME};
 use raftmq_cluster::call::{HandoverBatch, HandoverItem, Laggard, Remains, UnreadLiteTopic};
 use raftmq_message::properties::names;
@@ -153,11 +153,17 @@ impl LocalMember {
         Ok(None)
     }
 
-    /// Finds a light queue with messages that no consumer group has begun, as when its device is offline. May block on disk reads.
+    /// Finds a light queue with messages that no consumer group has begun, or in which one is awaited, as when its device is
+    /// offline. May block on disk reads.
     fn unread_light_queue(&self) -> Result<Option<String>, StoreError> {
         let replica = self.broker().replica();
         let mut begun = BTreeSet::new();
         self.state().offsets.for_each_topic(|_, topic, _| begun.extend([topic.to_owned()]));
+        for awaited in
+            self.state().awaited_readers.all().iter().filter(|known| known.key().broadcaster.is_none())
+        {
+            begun.remove(awaited.key().topic);
+        }
         let children = replica.store().children();
         for child in children.of_parent(NO_PARENT, 0).filter(|child| !begun.contains(&child.name)) {
             let reader = ChildReader::new(replica, child);
@@ -277,6 +283,22 @@ impl LocalMember {
         self.broker().change_handover(copied).await.map_err(problem_of)
     }
 
+    /// Gives a topic the retention that it has on a retiring broker group, if that is longer.
+    async fn keep_as_long_as(&self, other: &Topic) -> Result<(), Problem> {
+        let Some((own, time)) = self.state().topics.get(&other.name).zip(other.retention()) else {
+            return Ok(());
+        };
+        let own_ms = u128::try_from(self.retention_ms(&own)).unwrap_or(u128::MAX);
+        if own.retention().map_or(own_ms, |own| own.as_millis()) >= time.as_millis() {
+            return Ok(());
+        }
+        let mut change = TopicChange { name: other.name.clone(), ..TopicChange::default() };
+        change
+            .attributes
+            .set(RETENTION_MS, other.attributes.get(RETENTION_MS).unwrap_or(&time.as_millis().to_string()));
+        self.server.change_topic(&change).await.map_err(problem_of)
+    }
+
     /// Stores the delayed messages and dead letters of another broker group.
     pub(super) async fn adopt(
         &self,
@@ -285,6 +307,13 @@ impl LocalMember {
         items: &[HandoverItem],
     ) -> Result<(), Problem> {
         self.leadership()?;
+        for definition in &definitions {
+            if let Definition::Topic(topic) = definition
+                && is_dead_letter_queue(&topic.name)
+            {
+                self.keep_as_long_as(topic).await?;
+            }
+        }
         self.inherit(definitions).await?;
         let decode = |item: &HandoverItem| {
             STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))

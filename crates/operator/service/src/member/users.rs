@@ -75,7 +75,7 @@ impl LocalMember {
         let errors = reports.iter().filter(|report| report.is_error).map(|report| format!("line {report}"));
         let acl = acl.ok_or_else(|| ProblemKind::Invalid.with(errors.collect::<Vec<_>>().join("; ")))?;
         let mut lifted = Vec::new();
-        let change = UserChange { reach, named: Named::WholeUsers };
+        let change = UserChange { reach, named: Named::Accounts };
         for (at, part) in acl.into_parts().into_iter().enumerate() {
             match self.change_users(Lockout::Refused, &change, |editor| part.edits(editor)).await {
                 // This class promises that nothing has changed.
@@ -233,7 +233,7 @@ fn named_by(put: &PutUser) -> Named {
         put.bytes_per_second.map(|_| UserField::ByteRate),
     ];
     if put.create {
-        Named::WholeUsers
+        Named::NewUser
     } else {
         // An invalid rule fails the edit, so nothing is recorded.
         Named::Fields(plain.into_iter().flatten().collect(), rule_parts(put).unwrap_or_default())
