@@ -25,7 +25,7 @@ mod tasks;
 
 pub use consuming::OffsetCopy;
 pub use lane_sets::LaneLag;
-pub use other_consumers::{ConsumerQuery, ConsumerReport, OtherReader, OtherReaders, ReaderStatus};
+pub use other_consumers::{ConsumerQuery, ConsumerReport, OtherReader, OtherReaders};
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,6 +44,7 @@ use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
 use crate::consume::pop::{PopDependencies, PopService};
 use crate::consume::pull::PullService;
+use crate::consume::reader_list::ReaderList;
 use crate::consume::resets::OffsetResetter;
 use crate::counters::traffic::Traffic;
 use crate::env::BrokerEnv;
@@ -88,6 +89,7 @@ pub struct BrokerSettings {
 
 /// The broker of one Raft group. A process can run several.
 pub struct Broker<C: Connection> {
+    reader_list: parking_lot::Mutex<ReaderList>,
     replica: Arc<Replica>,
     topics: Arc<TopicRegistry>,
     consumer_groups: Arc<ConsumerGroupRegistry>,
@@ -245,6 +247,7 @@ impl<C: Connection> Broker<C> {
             pop_service.clone(),
         ));
         Self {
+            reader_list: Default::default(),
             spread_turn: tokio::sync::RwLock::default(),
             system_topics: SystemTopics {
                 replica: replica.clone(),

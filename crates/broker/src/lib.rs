@@ -49,8 +49,9 @@ mod tests;
 
 pub use broker::{
     BroadcastReader, Broker, BrokerSettings, BrokerTask, ConsumerQuery, ConsumerReport, HandedOverMessage,
-    LaneLag, OffsetCopy, OtherReader, OtherReaders, ReaderStatus, SENDS_IN_PROGRESS_TIME,
+    LaneLag, OffsetCopy, OtherReader, OtherReaders, SENDS_IN_PROGRESS_TIME,
 };
+pub use consume::reader_list::ReaderStatus;
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
 pub use raftmq_archive as archive;

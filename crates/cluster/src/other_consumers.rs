@@ -84,7 +84,9 @@ impl OtherConsumers {
                 .map(Some),
             )
             .collect();
-        if self.stored != sources || self.stored_at.elapsed() >= REVIEW_INTERVAL {
+        let is_due =
+            leader.state().awaited_readers.count() > 0 && self.stored_at.elapsed() >= REVIEW_INTERVAL;
+        if self.stored != sources || is_due {
             if let Err(problem) = leader.await_readers(self.readers()).await {
                 return tracing::debug!(%problem, broker = leader.name(), "the readers of other broker groups are stored later");
             }

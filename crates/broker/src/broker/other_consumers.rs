@@ -2,6 +2,7 @@
 //! a drain has come.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use raftmq_world::hash::hash_of;
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Broker;
 use crate::clients::Connection;
 use crate::consume::broadcasters::write_in_parts;
+use crate::consume::reader_list::{ReaderList, ReaderStatus};
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::limits::AWAITED_READERS_MAX;
@@ -18,7 +20,7 @@ use crate::replica::Replica;
 use crate::state::{AwaitedReader, Named, NamedCommand, ReaderKey};
 
 const READERS_PER_REPORT_MAX: usize = 10_000;
-/// The stamp does not show every change of the readers, so it also changes at this interval.
+/// The sizes of the tables do not show every change of the readers, so these are also listed anew at this interval.
 const STAMP_INTERVAL_MS: i64 = 30_000;
 /// A broadcasting consumer has chosen its place this long after its first heartbeat. Clients rebalance every 20 s.
 const ARRIVAL_MS_MAX: i64 = 60_000;
@@ -29,13 +31,6 @@ pub struct ConsumerQuery {
     pub stamp: Option<u64>,
     /// The name of the last reader on the previous page.
     pub after: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-pub enum ReaderStatus {
-    Begun,
-    /// A running broadcasting consumer. Java 4 forgets its offsets on a broker group that is missing from the route.
-    Broadcasting,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -63,19 +58,28 @@ pub struct OtherReaders {
 }
 
 impl<C: Connection> Broker<C> {
+    /// Can take long with many readers.
+    ///
     /// # Errors
     /// This member is not the leader.
     pub fn consumer_report(&self, query: &ConsumerQuery) -> Result<ConsumerReport, Error> {
         let state = self.replica.state();
         let interval = self.replica.group().clock().now_ms() / STAMP_INTERVAL_MS;
-        let stamp = hash_of((
+        let source = hash_of((
             self.replica.leader_term()?,
             state.offsets.count(),
             state.broadcasters.version(),
             interval,
         ));
-        let all = if query.stamp == Some(stamp) { BTreeMap::new() } else { self.readers() };
-        let mut later = all.into_iter().skip_while(|(name, _)| *name <= query.after);
+        let mut list = self.reader_list.lock();
+        if list.source != source && (query.after.is_empty() || list.readers.is_empty()) {
+            let readers = self.readers();
+            *list = ReaderList { source, stamp: hash_of(&readers), readers };
+        }
+        let stamp = list.stamp;
+        let later = list.readers.range::<String, _>((Bound::Excluded(&query.after), Bound::Unbounded));
+        let mut later =
+            later.take_while(|_| query.stamp != Some(stamp)).map(|(name, status)| (name.clone(), *status));
         Ok(ConsumerReport {
             stamp,
             readers: later.by_ref().take(READERS_PER_REPORT_MAX).collect(),
@@ -106,12 +110,19 @@ impl<C: Connection> Broker<C> {
             return Ok(());
         }
         let state = self.replica.state();
-        let own = self.readers();
+        let running = self.roster().running();
+        let own_status = |name: &str| match ReaderKey::of_name(name) {
+            ReaderKey { group, topic, broadcaster: None } => {
+                state.offsets.has_begun(group, topic).then_some(ReaderStatus::Begun)
+            }
+            _ if running.contains(name) => Some(ReaderStatus::Broadcasting),
+            _ => state.broadcasters.has(name).then_some(ReaderStatus::Begun),
+        };
         let now_ms = self.replica.group().clock().now_ms();
         // A broadcasting consumer can have kept its connection through an outage, and still have lost its route.
         let best = if self.replica.is_returning() { ReaderStatus::Begun } else { ReaderStatus::Broadcasting };
         let missing = others.readers.iter().filter(|(name, other)| {
-            own.get(*name).map(|status| best.min(*status)) < Some(other.status)
+            own_status(name).map(|status| best.min(status)) < Some(other.status)
                 && queue_count(&self.replica, ReaderKey::of_name(name).topic) > 0
         });
         let silent =
@@ -133,7 +144,7 @@ impl<C: Connection> Broker<C> {
                 commands.push(NamedCommand::Delete { name });
             } else if known.key().broadcaster.is_some()
                 && known.arrived_ms.is_none()
-                && own.contains_key(&name)
+                && own_status(&name).is_some()
             {
                 commands.push(NamedCommand::Put(AwaitedReader {
                     name,

@@ -13,6 +13,7 @@
 //! | `deploy_task` | the leader's task that delivers what deployments and ended lanes leave |
 //! | [`owed`] | the backlog and the retries of each consumer group |
 //! | `broadcasters` | the record of broadcasting consumers, which outlasts their connections |
+//! | `reader_list` | the readers that are reported to other broker groups |
 //! | `start_marks` | the consumers that have begun a queue after its deletion |
 
 pub(crate) mod broadcasters;
@@ -26,6 +27,7 @@ pub mod offsets;
 pub mod owed;
 pub mod pop;
 pub mod pull;
+pub(crate) mod reader_list;
 pub mod resets;
 mod skips;
 pub(crate) mod start_marks;

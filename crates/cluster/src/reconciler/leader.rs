@@ -49,6 +49,8 @@ struct Memory {
 #[derive(Default)]
 struct Peer {
     merged: Cursor,
+    /// True while further pages are to come.
+    has_more: bool,
     /// `None` until all records of the peer's leader have been merged once.
     applied_version: Option<u64>,
     /// The time at which that has last happened.
@@ -125,6 +127,9 @@ impl Reconciler<'_> {
         };
         let deadline = returned_at + RETURN_PATIENCE;
         let has_merged = Instant::now() >= deadline || timeout_at(deadline, hear_all).await != Ok(false);
+        if memory.peers.lock().values().any(|peer| peer.has_more) {
+            return false;
+        }
         let is_behind = member.state().records.read(|stored| {
             let mut pending = stored.pending.iter().filter_map(|number| stored.set.get(*number));
             pending.any(|record| record.subject.kind == SubjectKind::Group || is_deletion(record))
@@ -172,6 +177,7 @@ impl Reconciler<'_> {
             let mut known = self.memory.peers.lock();
             let peer = known.entry(name.to_owned()).or_default();
             peer.merged = page.next;
+            peer.has_more = page.has_more;
             if !page.has_more {
                 peer.heard_at = page.is_of_leader.then(Instant::now).or(peer.heard_at);
                 peer.applied_version =

@@ -113,8 +113,8 @@ impl LocalMember {
                     Box::pin(self.ask(leader, query.to_command())).await.and_then(|answer| answer.result)
                 }
                 None if matches!(query, Call::Remains) => json_of(Box::pin(self.remains()).await),
-                // Logins and returning broker groups must not wait for slow queries either.
-                None if matches!(query, Call::Records(_) | Call::Consumers(_)) => self.query(query),
+                // Logins must not wait for slow queries either.
+                None if matches!(query, Call::Records(_)) => self.query(query),
                 None => self.on_thread(move |member| member.query(query)).await,
             },
         };
