@@ -129,8 +129,9 @@ impl UserChange {
                 Edit::SetTrustedAddresses(_) => false,
             })
         };
-        let (ended, staying): (Vec<_>, Vec<_>) =
-            users.users().filter(|user| is_super(user)).partition(is_ended);
+        let supers = || users.users().filter(|user| is_super(user));
+        let ended: Vec<_> = supers().filter(is_ended).collect();
+        let staying: Vec<_> = supers().filter(|user| !is_ended(user)).collect();
         let has_whole = |group: &str, user: &User| {
             View::new(set, group)
                 .of(&SubjectKind::User.named(&user.name))

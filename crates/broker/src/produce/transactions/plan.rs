@@ -113,7 +113,6 @@ pub(super) struct TransactionPlanner {
     pub(super) sent_checks: Arc<Mutex<BTreeMap<u64, SentCheck>>>,
 }
 
-/// What is known about the arrival of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SentCheck {
     /// The producer drops checks while 2,000 are waiting, and answers each of the others, as Java's remoting client does.
