@@ -43,7 +43,8 @@ SUPERVISE = ("supervise", "--watchdog-ms", "5000", "--")
 BALANCER_TIMES = {
     "timeout connect 100ms": "timeout connect 1s",
     "timeout check 500ms": "timeout check 2s",
-    "check inter 200ms": "check inter 1s",
+    "timeout connect 500ms": "timeout connect 1s",
+    "check inter 500ms fastinter 750ms fall 2": "check inter 1s fastinter 250ms fall 4",
 }
 
 

@@ -120,6 +120,11 @@ pub(super) fn keepalived(plan: &Plan, id: u64, address: IpAddr, interface: &str)
         .replace("@ADDRESS@", &address.to_string())
 }
 
+const PLAIN_CHECK: &str = "default-server check inter 200ms fastinter 250ms fall 4 rise 2";
+/// A handshake has to fit into both `timeout connect` and `inter`, also while all nodes are busy.
+const TLS_CHECK: &str = "timeout connect 500ms
+    default-server check inter 500ms fastinter 750ms fall 2 rise 1 check-ssl ca-file /etc/haproxy/raftmq-ca.pem";
+
 pub(super) fn haproxy(plan: &Plan, balancer: &str, sends_proxy_header: bool) -> String {
     let checked: Vec<_> =
         plan.hosts.iter().map(|(id, host)| format!("    server node-{id} {host}:8081")).collect();
@@ -136,7 +141,7 @@ pub(super) fn haproxy(plan: &Plan, balancer: &str, sends_proxy_header: bool) -> 
     let forward = |port: u16| forward_to(&port.to_string(), &format!(":{port}"), "nodes");
     let text = include_str!("haproxy.cfg")
         .replace("@PROXY@", if sends_proxy_header { " send-proxy-v2 check-send-proxy" } else { "" })
-        .replace("@CHECK@", if plan.secure { " check-ssl ca-file /etc/haproxy/raftmq-ca.pem" } else { "" })
+        .replace("@CHECK@", if plan.secure { TLS_CHECK } else { PLAIN_CHECK })
         .replace("@CHECKED_NODES@", &checked.join("\n"))
         .replace("@BROKER_NAME@", &percent_encoded(&plan.broker_name))
         .replace("@BROKERS@", &forward_to("10911", ":10911", "first-broker-group"))

@@ -139,7 +139,14 @@ fn added_host_shares_the_secrets_and_the_balancer() {
     }
     assert!(read(&out, "node-7/raftmq.toml").contains("proxy_protocol_from = [\"10.0.0.99\"]"));
     let file = read(&out, "balancer/haproxy.cfg");
-    for part in ["send-proxy-v2", "check-ssl", "mq7.example.com:9876 track", "bind 0.0.0.0:8081"] {
+    for part in [
+        "send-proxy-v2",
+        "check-ssl",
+        "timeout connect 500ms",
+        "check inter 500ms",
+        "mq7.example.com:9876 track",
+        "bind 0.0.0.0:8081",
+    ] {
         assert!(file.contains(part), "{part} in {file}");
     }
     fs::remove_dir_all(out.path().join("security")).unwrap();
