@@ -28,6 +28,8 @@ const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const SUSPENSION_MIN: Duration = Duration::from_secs(3);
 /// After its start, a node looks for the leaders for this long before it does without some.
 const LEADER_SEARCH_TIME: Duration = Duration::from_secs(3);
+/// A node without a replica is away once no member of any broker group has answered for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// Keeps the logins of a member current, until the future is dropped. Returns at once if logins are not checked.
 pub(crate) async fn keep_current(member: Arc<Member>) {
@@ -49,6 +51,7 @@ pub(crate) async fn keep_current(member: Arc<Member>) {
         access,
         brokers,
         started,
+        heard_at: started,
         peer_records,
         is_confirmed: false,
         path,
@@ -63,6 +66,7 @@ struct MemberLogins<'a> {
     access: &'a AccessControl,
     brokers: &'a Brokers,
     started: Instant,
+    heard_at: Instant,
     peer_records: PeerUserRecords,
     /// True if the member has heard from an up-to-date member since it was last away.
     is_confirmed: bool,
@@ -169,6 +173,11 @@ impl MemberLogins<'_> {
             tokio::join!(biased; Box::pin(self.peer_records.hear(brokers, member.name())), leaders);
         let waits_for_others = hearing.is_restore_unconfirmed && member.distrusts_restored_users();
         self.is_confirmed |= !waits_for_others && (hearing.is_confirmed || !needs_confirmation(brokers));
+        if hearing.has_any_member || !member.is_idle() {
+            self.heard_at = Instant::now();
+        } else if self.heard_at.elapsed() >= SILENCE_MAX {
+            self.lose_confirmation();
+        }
         let knowledge = Knowledge {
             broker: member.name(),
             standing: self.standing(has_applied),

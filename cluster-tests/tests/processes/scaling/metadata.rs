@@ -87,3 +87,18 @@ fn cluster_that_was_never_scaled_knows_its_lost_founder() {
     cluster.succeed(1, "cluster decommission 3 --yes");
     assert_eq!(cluster.figures(1, "node"), [1, 2, 4]);
 }
+
+#[test]
+fn node_without_a_replica_accepts_no_login_while_it_reaches_nobody() {
+    let mut cluster = Cluster::with_access_control();
+    cluster.start(&FOUNDERS);
+    let headers = format!("Authorization: Bearer {}\r\n", cluster.add_owner("alice"));
+    cluster.start(&[4]);
+    let address = cluster.address(4, PortKind::Admin);
+    let status = || http(address, "GET /api/v1/session", &headers, "").status;
+    wait_until("the login", || status() == 200);
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    wait_until("the refusal", || status() == 503);
+    cluster.start(&FOUNDERS);
+    wait_until("the next login", || status() == 200);
+}

@@ -29,6 +29,7 @@ pub struct Hearing {
     /// since it was last away, for its own broker group and, if it leads another one, for the first broker group.
     pub is_confirmed: bool,
     pub has_all_leaders: bool,
+    pub has_any_member: bool,
     /// True if a broker group on which the member relies was restored, and a silent one may know of later revocations.
     pub is_restore_unconfirmed: bool,
 }
@@ -93,6 +94,7 @@ impl PeerUserRecords {
         let digest = own.map_or(0, |own| own.records(|set| self.copy(set)));
         let mut asked: Vec<_> = peers.listed().collect();
         let mut leaders = BTreeMap::new();
+        let mut has_any_member = false;
         while !asked.is_empty() {
             let answers =
                 join_all(asked.iter().map(|name| peers.fetch(name, self.query(name, digest)))).await;
@@ -101,6 +103,7 @@ impl PeerUserRecords {
                 else {
                     continue;
                 };
+                has_any_member = true;
                 if page.has_more {
                     asked.push(name);
                 } else if page.is_of_leader {
@@ -123,6 +126,7 @@ impl PeerUserRecords {
             })
         };
         Hearing {
+            has_any_member,
             is_restore_unconfirmed: is_unconfirmed(first_group)
                 || is_unconfirmed(broker) && !leaders.contains_key(first_group)
                 || leaders.keys().any(|name| !peers.cluster_groups.contains(name) && is_unconfirmed(name)),
