@@ -46,6 +46,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_archive::{CatalogCommand, RescueCommand};
+use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, DiskReport, Purpose, Table};
 use raftmq_world::{Clock, Threads};
 use tokio::sync::{Notify, oneshot};
@@ -583,6 +584,10 @@ impl Retention {
     pub(crate) fn add_losses(&self, losses: Vec<UnconsumedLoss>) {
         let mut status = self.status.lock();
         for UnconsumedLoss { group, topic, messages } in losses {
+            // These dead letters may have been resent.
+            if topic == dlq_topic(&group) && !self.replica.state().offsets.has_begun(&group, &topic) {
+                continue;
+            }
             tracing::warn!(
                 event = "unconsumed-expired",
                 group,

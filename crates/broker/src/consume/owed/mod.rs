@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `backlog` | the topics of a group, and its unconsumed messages in one queue |
 //! | `children`, `light` | the same for lite topics, and for light queues |
+//! | `claimed` | the backlogs that retention respects |
 //! | `consume_state` | the state of one message for one group |
 //! | `pass_reason` | whether a passed message was consumed, filtered out or skipped |
 //! | `retries` | opens retry queues, and copies messages between them |
@@ -17,6 +18,7 @@
 mod adoption;
 mod backlog;
 mod children;
+mod claimed;
 mod consume_state;
 mod ending;
 mod inheritance;
@@ -29,6 +31,7 @@ mod routing;
 pub use backlog::Backlog;
 pub(crate) use backlog::{for_each_topic, topics_of};
 pub use children::{ChildBacklog, LiteLag, child_backlogs, is_bound, is_owed};
+pub(crate) use claimed::for_each_claim;
 pub(crate) use consume_state::newest_copy_at;
 pub use consume_state::{
     ConsumeState, consume_state_of, is_copy_for, lease_of, lite_place, topic_of_child_copies,

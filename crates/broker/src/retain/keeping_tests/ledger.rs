@@ -90,7 +90,7 @@ impl Judge<'_> {
         let is_read = match message.topic {
             PLAIN => self.ledger.has_begun,
             DISPATCHED => self.ledger.reads_light_queue,
-            other => other == RETRIES,
+            other => [RETRIES, DEAD_LETTERS].contains(&other),
         };
         is_read && message.is_in_topic && !message.is_consumed
     }

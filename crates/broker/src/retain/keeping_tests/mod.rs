@@ -312,3 +312,12 @@ async fn member_knows_whether_a_full_disk_would_make_it_delete() {
     assert!(archiving.may_delete_early());
     archiving.stop().await;
 }
+
+#[test]
+fn dead_letters_stay_as_long_as_other_unconsumed_messages() {
+    let steps =
+        [set("unconsumedReservedTime", 6), Step::Send(DEAD_LETTERS, 3), Step::Send(OTHER, 9), Step::Wait(7)];
+    for has_archive in [false, true] {
+        assert_eq!(play(has_archive, &steps).readable_count(DEAD_LETTERS), 3);
+    }
+}

@@ -62,17 +62,15 @@ impl Inventory {
         }
     }
 
-    /// Returns the backlogs of the existing consumer groups in each of these topics.
+    /// Returns the [claimed](owed::for_each_claim) backlogs in each of these topics.
     pub(super) fn backlogs_in<'a>(
         &self,
         topics: impl Iterator<Item = &'a str>,
     ) -> BTreeMap<&'a str, Backlogs> {
         let mut found: BTreeMap<_, _> = topics.map(|topic| (topic, Backlogs::new())).collect();
         if !found.is_empty() {
-            owed::for_each_topic(&self.replica, |group, topic, backlogs| {
-                if let Some(of_topic) =
-                    found.get_mut(topic).filter(|_| self.replica.state().groups.has(group))
-                {
+            owed::for_each_claim(&self.replica, |group, topic, backlogs| {
+                if let Some(of_topic) = found.get_mut(topic) {
                     of_topic.insert(group.to_owned(), backlogs);
                 }
             });

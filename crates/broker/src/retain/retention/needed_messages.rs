@@ -204,14 +204,14 @@ pub(super) fn count_unconsumed(
     Ok(losses.map(|((group, topic), messages)| UnconsumedLoss { group, topic, messages }).collect())
 }
 
-/// Calls `visit` for each queue in which an existing group has unconsumed messages, until it fails.
+/// Calls `visit` for each queue with claimed, unconsumed messages, until it fails.
 fn for_each_backlog(
     replica: &Replica,
     mut visit: impl FnMut(&str, &str, &ConsumeQueue, &Backlog) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let mut outcome = Ok(());
-    owed::for_each_topic(replica, |group, topic, backlogs| {
-        if outcome.is_ok() && replica.state().groups.has(group) {
+    owed::for_each_claim(replica, |group, topic, backlogs| {
+        if outcome.is_ok() {
             outcome = backlogs.iter().filter(|backlog| backlog.lag() > 0).try_for_each(|backlog| {
                 backlog.queue.as_ref().map_or(Ok(()), |queue| visit(group, topic, queue, backlog))
             });
