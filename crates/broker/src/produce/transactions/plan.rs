@@ -28,6 +28,12 @@ use crate::queue::message_search::MessageSearch;
 use crate::queue::reader::{QueueReader, record_at};
 use crate::replica::Replica;
 
+/// The archive keeps a discarded message, but not the op messages about it.
+const OUTCOME_EXPIRED: Error = Error::EndTransactionRejected(
+    "the transaction is too old to tell whether it was committed or rolled back after it was given up: ask its \
+     producer, and send the body with `raftmq message send` if it is still wanted",
+);
+
 /// A half message whose producers have to be asked for a decision.
 #[derive(Debug)]
 pub(super) struct DueCheck {
@@ -269,7 +275,7 @@ impl PlanBuilder<'_> {
         } else if self.transaction_state.lock().late_reservations.contains(&message.physical_offset()) {
             return Ok(EndTransactionOutcome::NotDispatched);
         }
-        match stated_outcome(&self.planner.search, &message)?.ok_or(ONLY_RESENDABLE)? {
+        match stated_outcome(&self.planner.search, &message)?.ok_or(OUTCOME_EXPIRED)? {
             Outcome::Discarded => self.add_late_decision(&message, Outcome::Committed),
             Outcome::RolledBack => Err(ROLLED_BACK),
             Outcome::Committed => Err(Error::EndTransactionRejected(
