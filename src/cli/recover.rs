@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use raftmq_api::time::{format_duration, format_time};
-use raftmq_broker::state::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides, DedupWindow, Views};
+use raftmq_broker::state::{
+    ConfigOverride, ConfigOverrideCommand, ConfigOverrides, DedupWindow, OffsetCommand, Offsets, Views,
+};
 use raftmq_raft::{Change, FlushMode, ForcedRecovery};
 use raftmq_store::{CorruptionPolicy, Identity, OpenFiles, ScrubThrottle, Store, StoreError, StoreOptions};
 use raftmq_world::World;
@@ -65,10 +67,12 @@ pub(crate) fn archive_advice(is_copy: bool) -> &'static str {
     }
 }
 
-/// Returns the first change of a new group, whose messages may be older than its retention.
-pub(crate) fn pause_expiry() -> anyhow::Result<Change> {
+/// Returns the first change of a new group, whose messages may be older than its retention, and whose consumers may
+/// have read beyond its log.
+pub(crate) fn first_change(store: &Store) -> anyhow::Result<Change> {
     let setting = ConfigOverride { name: "expiryPaused".to_owned(), value: "true".to_owned() };
-    Ok(Change::new::<ConfigOverrides>(&ConfigOverrideCommand::Put(setting))?)
+    let pause = Change::new::<ConfigOverrides>(&ConfigOverrideCommand::Put(setting))?;
+    Ok(pause.with_command::<Offsets>(&OffsetCommand::restored_at(store.max_physical_offset()))?)
 }
 
 /// Prints the state of a data directory and, if requested, makes its member the only member of a new group.
@@ -222,7 +226,7 @@ fn force_new_group(
     address: &str,
     world: &World,
 ) -> anyhow::Result<()> {
-    let recovery = ForcedRecovery::open(store.clone(), node, world)?.with_first_change(pause_expiry()?);
+    let recovery = ForcedRecovery::open(store.clone(), node, world)?.with_first_change(first_change(store)?);
     let last = recovery.last_entry();
     print_line(format!("if the broker group has an archive, {}", archive_advice(args.as_copy)))?;
     if args.as_copy {

@@ -297,6 +297,10 @@ fn right_to_update_neither_creates_a_consumer_group_nor_reads_a_message() {
     cluster.manage(1, "user set mover --deny Topic:Payroll=All --deny Topic:%DLQ%billing=All");
     expect("dlq resend billing --all --containing salary", 4, "%DLQ%billing");
     expect("group discard-deferred billing", 4, "all topics");
+    expect("dlq resend audit --all --containing salary", 4, "all topics");
+    cluster.manage(1, "user set mover --allow Group:billing=All");
+    cluster.manage(1, "group create canary --lane-of billing --lane-rule 5%");
+    expect("offset copy billing audit --topic Orders", 4, "canary");
 }
 
 #[test]
@@ -628,4 +632,11 @@ fn repeated_import_leaves_a_user_disabled_on_one_broker_group() {
         [1, 2].map(|node| broker_code(cluster.address(node, PortKind::Client), FIRST_CLIENT)),
         [ACCEPTED, REFUSED]
     );
+}
+
+#[test]
+fn resize_promises_no_order_beside_a_separately_founded_group() {
+    let cluster = separate_groups();
+    cluster.manage(1, "topic create Orders --queues 1");
+    assert!(cluster.manage(1, "topic resize Orders --queues 2 --preview").contains("not in the layout"));
 }

@@ -11,6 +11,7 @@
 //! | [`report`] | a report on a consumer group |
 
 mod adoption;
+mod broadcast_places;
 mod consuming;
 mod deploying;
 mod lane_sets;
@@ -23,9 +24,10 @@ mod services;
 mod spreading;
 mod tasks;
 
+pub use broadcast_places::ForgetfulConsumer;
 pub use consuming::OffsetCopy;
 pub use lane_sets::LaneLag;
-pub use other_consumers::{ConsumerQuery, ConsumerReport, OtherReader, OtherReaders};
+pub use other_consumers::{ConsumerReport, OtherReaders};
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +46,7 @@ use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::Retries;
 use crate::consume::pop::{PopDependencies, PopService};
 use crate::consume::pull::PullService;
-use crate::consume::reader_list::ReaderList;
+use crate::consume::reader_list::ListedReaders;
 use crate::consume::resets::OffsetResetter;
 use crate::counters::traffic::Traffic;
 use crate::env::BrokerEnv;
@@ -89,7 +91,7 @@ pub struct BrokerSettings {
 
 /// The broker of one Raft group. A process can run several.
 pub struct Broker<C: Connection> {
-    reader_list: parking_lot::Mutex<ReaderList>,
+    listed_readers: parking_lot::Mutex<ListedReaders>,
     replica: Arc<Replica>,
     topics: Arc<TopicRegistry>,
     consumer_groups: Arc<ConsumerGroupRegistry>,
@@ -247,7 +249,7 @@ impl<C: Connection> Broker<C> {
             pop_service.clone(),
         ));
         Self {
-            reader_list: Default::default(),
+            listed_readers: Default::default(),
             spread_turn: tokio::sync::RwLock::default(),
             system_topics: SystemTopics {
                 replica: replica.clone(),

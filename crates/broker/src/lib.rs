@@ -48,10 +48,10 @@ pub mod state;
 mod tests;
 
 pub use broker::{
-    BroadcastReader, Broker, BrokerSettings, BrokerTask, ConsumerQuery, ConsumerReport, HandedOverMessage,
-    LaneLag, OffsetCopy, OtherReader, OtherReaders, SENDS_IN_PROGRESS_TIME,
+    BroadcastReader, Broker, BrokerSettings, BrokerTask, ConsumerReport, ForgetfulConsumer,
+    HandedOverMessage, LaneLag, OffsetCopy, OtherReaders, SENDS_IN_PROGRESS_TIME,
 };
-pub use consume::reader_list::ReaderStatus;
+pub use consume::reader_list::{ReaderDigests, ReaderList};
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
 pub use raftmq_archive as archive;

@@ -36,6 +36,7 @@ pub struct Replica {
     role: watch::Receiver<RoleState>,
     node_id: u64,
     stopping: AtomicBool,
+    retiring: AtomicBool,
     /// The term in which this leader has last applied all changes of the cluster, or 0 if it may lack some.
     reconciled_term: AtomicU64,
     /// The end of the log at which the broker group has stopped serving, or [`NEVER`] once it has caught up with the cluster.
@@ -66,10 +67,20 @@ impl Replica {
             group,
             state,
             stopping: AtomicBool::new(false),
+            retiring: AtomicBool::new(false),
             reconciled_term: AtomicU64::new(0),
             new_events: watch::Sender::default(),
             latest_term: LatestTerm::default(),
         }
+    }
+
+    pub fn set_retiring(&self, is_retiring: bool) {
+        self.retiring.store(is_retiring, Ordering::Relaxed);
+    }
+
+    /// Returns true while a change of the cluster's layout empties this broker group.
+    pub(crate) fn is_retiring(&self) -> bool {
+        self.retiring.load(Ordering::Relaxed)
     }
 
     pub fn set_reconciled(&self, is_reconciled: bool) {
@@ -82,7 +93,7 @@ impl Replica {
         self.reconciled_term.load(Ordering::Relaxed) != self.role.borrow().term && self.knows_other_groups()
     }
 
-    fn knows_other_groups(&self) -> bool {
+    pub(crate) fn knows_other_groups(&self) -> bool {
         self.state.records.read(|stored| {
             let mut names = stored.set.of_kind(SubjectKind::Broker).map(|record| &record.subject.name);
             names.next().is_some_and(|first| names.any(|name| name != first))

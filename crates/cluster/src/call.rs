@@ -6,7 +6,7 @@ use raftmq_api::language::Language;
 use raftmq_api::{
     Archive, Broker, Disk, Message, Problem, ProblemKind, Rejection, Request, Resent, Throughput,
 };
-use raftmq_broker::ConsumerQuery;
+use raftmq_broker::ReaderDigests;
 use raftmq_broker::counters::tasks::Stall;
 use raftmq_broker::metadata::Definition;
 use raftmq_broker::state::{HandoverCommand, JournalEntry, Record, Reshaping, Spread, Stage, Topic};
@@ -75,7 +75,7 @@ pub enum Call {
     /// Asks the leader for the lanes that have not ended, and may have consumers.
     UsedLanes,
     /// Asks the leader for a [`ConsumerReport`](raftmq_broker::ConsumerReport).
-    Consumers(ConsumerQuery),
+    Consumers(ReaderDigests),
     /// Has the first broker group make a change for these broker groups and enter it in its journal. The answer is
     /// [`FirstGroupOutcome`].
     #[serde(rename = "Decree")]
@@ -428,6 +428,11 @@ pub struct LayoutAnswer {
 pub enum Laggard {
     Group(String),
     Broadcaster {
+        group: String,
+        client_id: String,
+    },
+    /// This broadcasting consumer has fetched everything, and cannot say what it has processed.
+    UnprovenBroadcaster {
         group: String,
         client_id: String,
     },

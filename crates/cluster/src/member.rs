@@ -76,7 +76,7 @@ pub trait MemberPort: Send + Sync {
         barrier: &'a Barrier,
         readers: Vec<(String, RoutePhase)>,
     ) -> Outcome<'a, ()>;
-    fn await_readers(&self, others: OtherReaders) -> Outcome<'_, ()>;
+    fn await_readers(&self, others: Vec<OtherReaders>) -> Outcome<'_, ()>;
     fn end_handover(&self) -> Outcome<'_, ()>;
     /// Completes the change that an earlier leader has announced in the journal.
     fn settle_journal(&self) -> Outcome<'_, ()>;
@@ -103,7 +103,7 @@ impl Member {
     }
 
     pub(crate) fn group_id(&self) -> Option<GroupId> {
-        self.status().group_id?.parse().ok()
+        self.replica().group().group_id()
     }
 
     /// Returns the time at which the broker group was last restored or recovered.

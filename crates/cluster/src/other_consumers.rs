@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_broker::metadata::DrainProgress;
-use raftmq_broker::{ConsumerQuery, ConsumerReport, OtherReader, OtherReaders, ReaderStatus};
-use tokio::time::{Instant, timeout};
+use raftmq_broker::{ConsumerReport, OtherReaders, ReaderList};
+use raftmq_world::hash::hash_of;
+use tokio::time::{Instant, timeout_at};
 
 use crate::brokers::Brokers;
 use crate::call::Call;
@@ -17,18 +18,12 @@ use crate::reconciler::exchange::Peers;
 const PATIENCE: Duration = Duration::from_millis(750);
 /// The readers that have come are looked for at this interval.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
-/// A long list of readers is fetched less often, so that its cost stays the same.
-const PAUSE_PER_READER: Duration = Duration::from_micros(200);
+/// With long lists, the interval is this many of their pauses.
+const PAUSES_PER_REVIEW: u32 = 10;
 
 struct Peer {
-    /// `None` until the broker group has reported.
-    stamp: Option<u64>,
-    readers: BTreeMap<String, ReaderStatus>,
+    readers: OtherReaders,
     drains: Vec<DrainProgress>,
-    /// The end of the own log before the last report whose readers are stored.
-    since: u64,
-    due_at: Instant,
-    is_silent: bool,
 }
 
 /// A leader's memory during one term.
@@ -36,8 +31,8 @@ pub(crate) struct OtherConsumers {
     peers: BTreeMap<String, Peer>,
     /// The end of the own log before the last round.
     log_end: u64,
-    /// The versions of the own tables, and the stamps of the reports, from which the table of awaited readers was made.
-    stored: Vec<Option<u64>>,
+    /// A hash of the own tables and of the reports from which the table of awaited readers was made.
+    stored: Option<u64>,
     stored_at: Instant,
 }
 
@@ -45,7 +40,7 @@ impl OtherConsumers {
     pub(crate) fn new(leader: &Member) -> Self {
         let replica = leader.replica();
         let log_end = replica.away_since().unwrap_or_else(|| replica.store().max_physical_offset());
-        Self { peers: BTreeMap::new(), log_end, stored: Vec::new(), stored_at: Instant::now() }
+        Self { peers: BTreeMap::new(), log_end, stored: None, stored_at: Instant::now() }
     }
 
     pub(crate) async fn take_round(&mut self, brokers: &Brokers, leader: &Member) {
@@ -58,94 +53,66 @@ impl OtherConsumers {
         names.remove(leader.name());
         self.peers.retain(|name, _| names.contains(name));
         for name in names {
-            let new = || Peer {
-                stamp: None,
-                readers: BTreeMap::new(),
-                drains: Vec::new(),
+            let readers = OtherReaders {
+                broker: name.clone(),
+                list: ReaderList::default(),
                 since: leader.state().awaited_readers.silent_since(&name).unwrap_or(since),
-                is_silent: true,
-                due_at: Instant::now(),
+                is_complete: false,
             };
-            self.peers.entry(name.clone()).or_insert_with(new);
+            self.peers.entry(name).or_insert(Peer { readers, drains: Vec::new() });
         }
-        let answered = join_all(self.peers.iter_mut().map(|(name, peer)| peer.refresh(&peers, name))).await;
+        join_all(self.peers.values_mut().map(|peer| peer.refresh(&peers))).await;
         leader.drains().set_others(self.peers.values().flat_map(|peer| peer.drains.clone()).collect());
+        if self.store_readers(leader).await {
+            for peer in self.peers.values_mut().filter(|peer| peer.readers.is_complete) {
+                peer.readers.since = self.log_end;
+            }
+        }
+    }
 
-        let sources = self
-            .peers
-            .values()
-            .map(|peer| peer.stamp.filter(|_| !peer.is_silent))
-            .chain(
-                [
-                    leader.state().topics.version(),
-                    leader.state().broadcasters.version(),
-                    leader.replica().store().children().totals().0 as u64,
-                ]
-                .map(Some),
-            )
-            .collect();
+    /// Returns true once the table of awaited readers agrees with the reports.
+    async fn store_readers(&mut self, leader: &Member) -> bool {
+        let state = leader.state();
+        let others: Vec<_> = self.peers.values().map(|peer| peer.readers.clone()).collect();
+        let reports: Vec<_> = others.iter().map(|other| (other.list.digests(), other.is_complete)).collect();
+        let children = leader.replica().store().children().totals().0;
+        let sources =
+            Some(hash_of((reports, state.topics.version(), state.broadcasters.version(), children)));
+        let is_current = self.stored == sources;
+        let age = self.stored_at.elapsed();
+        let pause: Duration = others.iter().map(|other| other.list.pause()).sum();
         let is_due =
-            leader.state().awaited_readers.count() > 0 && self.stored_at.elapsed() >= REVIEW_INTERVAL;
-        if self.stored != sources || is_due {
-            if let Err(problem) = leader.await_readers(self.readers()).await {
-                return tracing::debug!(%problem, broker = leader.name(), "the readers of other broker groups are stored later");
-            }
-            self.stored = sources;
-            self.stored_at = Instant::now();
+            state.awaited_readers.count() > 0 && age >= REVIEW_INTERVAL.max(pause * PAUSES_PER_REVIEW);
+        let pauses = self.stored.is_some() && age < pause;
+        if pauses || is_current && !is_due {
+            return is_current;
         }
-        for (peer, _) in self.peers.values_mut().zip(answered).filter(|(_, has_answered)| *has_answered) {
-            peer.since = self.log_end;
-        }
-    }
-
-    fn readers(&self) -> OtherReaders {
-        let mut readers = BTreeMap::new();
-        for peer in self.peers.values() {
-            for (name, &status) in &peer.readers {
-                let known = readers.entry(name.clone()).or_insert(OtherReader { status, since: peer.since });
-                *known = OtherReader { status: known.status.max(status), since: known.since.min(peer.since) };
-            }
-        }
-        let silent = self.peers.iter().filter(|(_, peer)| peer.is_silent);
-        OtherReaders { readers, silent: silent.map(|(name, peer)| (name.clone(), peer.since)).collect() }
-    }
-}
-
-impl Peer {
-    /// Returns true if the broker group has answered.
-    async fn refresh(&mut self, peers: &Peers<'_>, name: &str) -> bool {
-        if Instant::now() < self.due_at && self.drains.is_empty() {
+        if let Err(problem) = leader.await_readers(others).await {
+            tracing::debug!(%problem, broker = leader.name(), "the readers of other broker groups are stored later");
             return false;
         }
-        self.drains.clear();
-        let report = fetch(peers, name, self.stamp).await;
-        self.is_silent = report.is_none();
-        let Some(report) = report else { return false };
-        self.drains = report.drains;
-        if self.stamp.replace(report.stamp) != Some(report.stamp) {
-            self.readers = report.readers;
-            self.due_at = Instant::now() + PAUSE_PER_READER * self.readers.len() as u32;
-        }
+        self.stored = sources;
+        self.stored_at = Instant::now();
         true
     }
 }
 
-/// Returns a broker group's report with the readers of all its pages.
-async fn fetch(peers: &Peers<'_>, name: &str, stamp: Option<u64>) -> Option<ConsumerReport> {
-    peers.listed().find(|listed| *listed == name)?;
-    let ask = async |query: ConsumerQuery| {
-        let call = Call::Consumers(query);
-        timeout(PATIENCE, peers.brokers.call::<ConsumerReport>(&peers.directory, name, &call))
-            .await
-            .ok()?
-            .ok()
-    };
-    let mut report = ask(ConsumerQuery { stamp, after: String::new() }).await?;
-    while report.has_more {
-        let after = report.readers.last_key_value()?.0.clone();
-        let mut page = ask(ConsumerQuery { stamp: None, after }).await?;
-        report.readers.append(&mut page.readers);
-        report.has_more = page.has_more;
+impl Peer {
+    /// Fetches as many pages as come in time. The next round goes on from there.
+    async fn refresh(&mut self, peers: &Peers<'_>) {
+        let OtherReaders { broker, list, is_complete, .. } = &mut self.readers;
+        self.drains.clear();
+        *is_complete = false;
+        let deadline = Instant::now() + PATIENCE;
+        let mut has_more = peers.listed().any(|listed| listed == broker);
+        while has_more && Instant::now() < deadline {
+            let call = Call::Consumers(list.digests());
+            let answer = peers.brokers.call::<ConsumerReport>(&peers.directory, broker, &call);
+            let Ok(Ok(report)) = timeout_at(deadline, answer).await else { return };
+            has_more = report.readers.has_more;
+            *is_complete = !has_more && !report.is_outdated;
+            list.merge(report.readers);
+            self.drains = report.drains;
+        }
     }
-    Some(report)
 }

@@ -30,7 +30,7 @@ use raftmq_world::Acceptor;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::group::broadcasters::BroadcasterName;
+use crate::group::broadcasters::{BroadcastProgress, BroadcasterName, keep_broadcast_places};
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
 use crate::group::leader::{RemoteLeader, track_contact};
@@ -125,6 +125,7 @@ pub fn start(
     };
     tasks.registrations = Some(spawn(&context, roster::maintain_registrations));
     tasks.background.push(spawn(&context, track_contact));
+    tasks.background.push(spawn(&context, keep_broadcast_places));
     tasks.background.push(spawn(&context, spread_comparisons::compare_new_topics));
     tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));
@@ -406,9 +407,12 @@ impl BrokerServer {
         self.context.copy_some_users(source, is_selected).await
     }
 
-    /// Returns the connected broadcasting consumers of these topics, each with true if it has finished the queues that take
+    /// Returns the connected broadcasting consumers of these topics, each with its progress in the queues that take
     /// no more sends.
-    pub async fn broadcaster_progress(&self, topics: &[Arc<Topic>]) -> BTreeMap<BroadcasterName, bool> {
+    pub async fn broadcaster_progress(
+        &self,
+        topics: &[Arc<Topic>],
+    ) -> BTreeMap<BroadcasterName, BroadcastProgress> {
         self.context.broadcaster_progress(topics).await
     }
 

@@ -52,7 +52,7 @@ mod tests;
 
 pub use broker_server::{BrokerServer, start, vip_address};
 pub use client_port::NodePort;
-pub use group::broadcasters::BroadcasterName;
+pub use group::broadcasters::{BroadcastProgress, BroadcasterName};
 pub use group::config::BrokerConfig;
 pub use group::neighbours::LocalGroups;
 pub use group::other_groups::query_route;

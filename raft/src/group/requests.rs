@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::handle::Group;
 use crate::api::{MessageBatch, ProposeError, Purpose};
 use crate::clock::{GroupTime, TimestampClock};
+use crate::group_id::GroupId;
 use crate::server::StreamHandler;
 use crate::state::member_identity::node_of;
 use crate::tables::table::{Change, FIRST_LEVEL, FeatureLevel, Outcomes};
@@ -67,6 +68,11 @@ impl Group {
     /// Returns true while the group does not exist yet, and this directory waits for the other founders.
     pub fn awaits_founding(&self) -> bool {
         !self.has_joined() && self.inner.awaits_founding.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// `None` until this member has joined a group.
+    pub fn group_id(&self) -> Option<GroupId> {
+        self.inner.member_identity.group()
     }
 
     /// The feature level (format version of table changes) that the group uses. Changes of a higher level are refused.

@@ -17,7 +17,7 @@ use super::restore_topic::{self, TopicArgs};
 use super::source::BackupLog;
 use crate::cli::log_reader::{Found, Frames};
 use crate::cli::recover::{
-    EXPIRY_NOTICE, UNFINISHED, accepts_connections, archive_advice, open_store, pause_expiry, raft_address,
+    EXPIRY_NOTICE, UNFINISHED, accepts_connections, archive_advice, first_change, open_store, raft_address,
 };
 use crate::output::print_line;
 
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: &RestoreArgs, world: &World) -> anyhow::Result<()>
     let store = create_store(path, &identity, snapshot.as_ref(), world)?;
     let restored = append_log(&store, frames, args.before_entry).await.and_then(|messages| {
         let recovery = ForcedRecovery::open_restored(store.clone(), node, old_group, world)?
-            .with_first_change(pause_expiry()?);
+            .with_first_change(first_change(&store)?);
         let group = if args.as_copy {
             recovery.force_new_group_for_copy(&address, world)
         } else {

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use raftmq_cluster_tests::attack::receive_reply;
 use raftmq_message::RecordIter;
 use raftmq_remoting::Command as Frame;
+use raftmq_remoting::encode::encode_command;
 
 use super::*;
 
@@ -61,12 +62,17 @@ impl Client {
         assert_eq!(self.call(request::UPDATE_CONSUMER_OFFSET, &fields, "").code, 0);
     }
 
+    /// `more` adds or replaces fields.
+    fn pull(&mut self, group: &str, offset: i64, more: &str) -> Frame {
+        let fields = format!(
+            "consumerGroup={group} queueOffset={offset} maxMsgNums=32 sysFlag=0 commitOffset=0 suspendTimeoutMillis=0 subVersion=0 {more}"
+        );
+        self.call(request::PULL_MESSAGE, &fields, "")
+    }
+
     /// Pulls until the offset stays, and returns the bodies.
     fn read(&mut self, group: &str, offset: i64) -> Vec<String> {
-        let fields = format!(
-            "consumerGroup={group} queueOffset={offset} maxMsgNums=32 sysFlag=0 commitOffset=0 suspendTimeoutMillis=0 subVersion=0"
-        );
-        let answer = self.call(request::PULL_MESSAGE, &fields, "");
+        let answer = self.pull(group, offset, "");
         let next = answer.ext.get_i64("nextBeginOffset").unwrap().filter(|next| *next != offset);
         [bodies(&answer), next.map(|next| self.read(group, next)).unwrap_or_default()].concat()
     }
@@ -168,7 +174,9 @@ fn awaited_group_keeps_its_start_through_overlapping_outages_and_holds_up_a_reti
     Client::of_a(&cluster).commit("late", 0);
     FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
     cluster.start(&[4]);
-    Client::of_b(&cluster).send("owed");
+    let mut client = Client::of_b(&cluster);
+    client.send("owed");
+    assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "late"), Some(1), "nobody can report it");
     cluster.kill(4);
     cluster.start(&[1, 2, 3, 4]);
     wait_until("the start", || {
@@ -176,6 +184,17 @@ fn awaited_group_keeps_its_start_through_overlapping_outages_and_holds_up_a_reti
     });
     cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
     wait_until("the reason", || cluster.succeed(1, "cluster layout").contains("the consumer group late"));
+
+    assert!(cluster.run(1, "topic change Sales --permission both").1.contains("break their order"));
+    let mut names = (0..).map(|number| format!("a=shop b=New{number} c=TBW102 d=1 e=0 f=0 g=1000 h=0"));
+    wait_until("the end of automatic creation", || {
+        Client::of_b(&cluster).call(request::SEND_MESSAGE_V2, &names.next().unwrap(), "x").code == 17
+    });
+    assert!(
+        cluster.run(1, "topic change Sales --permission both --broker broker-b").1.contains("being retired")
+    );
+    cluster.succeed(1, "topic create Fresh");
+    assert_eq!(cluster.json(1, "topic show Fresh")["configs"][1]["permission"], "read");
 }
 
 #[test]
@@ -258,4 +277,141 @@ fn broker_groups_agree_on_a_drain() {
     assert_eq!(other.members(), json!(["other"]));
     drop(on_a);
     wait_until("the end of the drain", || other.members().as_array().unwrap().len() == 2);
+}
+
+#[test]
+fn lite_pull_consumer_keeps_its_first_start_unless_it_seeks() {
+    let cluster = with_two_groups();
+    age_queue(&cluster);
+    for (seeks, expected) in [(true, None), (false, Some(1))] {
+        let mut client = Client::of_b(&cluster);
+        assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "ledger"), None);
+        if seeks {
+            client.offset(request::GET_MIN_OFFSET, "ledger");
+        }
+        let end = client.offset(request::GET_MAX_OFFSET, "ledger").unwrap();
+        client.pull("ledger", end, "sysFlag=20 subscription=*");
+        assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "ledger"), expected);
+    }
+}
+
+#[test]
+fn broadcaster_that_forgets_its_offsets_in_an_outage_gets_its_backlog() {
+    let mut cluster = with_two_groups();
+    let mut on_a = Client::of_a(&cluster);
+    let mut client = Client::of_b(&cluster);
+    ["processed", "backlog"].into_iter().for_each(|body| client.send(body));
+    on_a.join("ledger", "screen", "BROADCASTING");
+    client.join("ledger", "screen", "BROADCASTING");
+    let report = r#"{"mqTable":{{"brokerName":"broker-b","queueId":0,"topic":"Sales"}:{"commitOffset":1}}}"#;
+    // The leader stores each answer before it asks again, but may not know the consumer at the first one.
+    for _ in 0..3 {
+        let question =
+            std::iter::repeat_with(|| receive_reply(&mut client.stream, &mut client.input).unwrap())
+                .find(|frame| frame.code == request::GET_CONSUMER_RUNNING_INFO)
+                .unwrap();
+        let mut answer = BytesMut::new();
+        encode_command(&Frame::response_to(&question, 0).with_body(report), &mut answer).unwrap();
+        client.stream.write_all(&answer).unwrap();
+    }
+    // It can also lose its route and keep its connection.
+    assert!(client.read("ledger", 2).is_empty());
+    let end = client.offset(request::GET_MAX_OFFSET, "ledger").unwrap();
+    assert_eq!(client.read("ledger", end), ["backlog"]);
+    cluster.kill(4);
+    drop(on_a);
+    cluster.start(&[4]);
+    let mut client = Client::of_b(&cluster);
+    client.send("later");
+    client.join("ledger", "screen", "BROADCASTING");
+    let end = client.offset(request::GET_MAX_OFFSET, "ledger").unwrap();
+    assert_eq!(client.read("ledger", end), ["backlog", "later"]);
+}
+
+#[test]
+fn offsets_from_before_a_restore_skip_no_new_message() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "topic create Sales --queues 1");
+    cluster.succeed(1, "group create stopping");
+    Client::of_a(&cluster).send("saved");
+    cluster.succeed(1, "backup backups");
+    let address = cluster.restore_first_group("");
+    wait_until("the leader", || cluster.run(1, "topic list").1.contains("Sales"));
+    let mut client = Client::connect(address);
+    ["first", "second"].into_iter().for_each(|body| client.send(body));
+    for stale in [9, 2] {
+        client.commit("stopping", stale);
+        assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "stopping"), Some(1));
+    }
+    for (group, id, model, stale) in [
+        ("running", "a", "CLUSTERING", 2),
+        ("screens", "a", "BROADCASTING", 9),
+        ("screens", "b", "BROADCASTING", 3),
+    ] {
+        let mut consumer = Client::connect(address);
+        consumer.join(group, id, model);
+        assert_eq!(consumer.read(group, stale), ["first", "second"]);
+    }
+    // One member that has gone back proves nothing about another.
+    client.commit("running", 3);
+    assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "running"), Some(1));
+    client.join("running", "b", "CLUSTERING");
+    assert_eq!(client.read("running", 3), ["first", "second"]);
+    client.commit("running", 3);
+    assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "running"), Some(3));
+    client.join("screens", "new", "BROADCASTING");
+    let end = client.offset(request::GET_MAX_OFFSET, "screens").unwrap();
+    assert!(client.read("screens", end).is_empty());
+}
+
+#[test]
+fn later_parts_of_a_consumer_group_keep_its_order_its_pause_and_the_retention_of_its_dead_letters() {
+    let cluster = with_two_groups();
+    for command in [
+        "group create paused --orderly true --broker broker-a",
+        "group pause paused",
+        "group create paused",
+        "group change ledger --orderly true --broker broker-a",
+        "topic delete Sales --broker broker-b --yes",
+        "topic create %DLQ%ledger --broker broker-a",
+        "topic change %DLQ%ledger --retention 30d --yes",
+    ] {
+        cluster.succeed(1, command);
+    }
+    Client::of_a(&cluster).commit("ledger", 0);
+    cluster.succeed(1, "topic spread Sales --yes");
+    let mut client = Client::of_b(&cluster);
+    let all: Value =
+        serde_json::from_slice(&client.call(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG, "", "").body).unwrap();
+    let [paused, ledger] = ["paused", "ledger"].map(|name| &all["subscriptionGroupTable"][name]);
+    assert_eq!([&paused["consumeMessageOrderly"], &ledger["consumeMessageOrderly"]], [true, true]);
+    assert_eq!(paused["attributes"]["consume.paused"], "true");
+
+    client.send("poison");
+    cluster.succeed(1, "message skip Sales broker-b/0/0 --group ledger --yes");
+    wait_until("the retention", || {
+        cluster.json(1, "topic show %DLQ%ledger")["configs"][1]["attributes"]["retention.ms"] == "2592000000"
+    });
+}
+
+#[test]
+fn missed_drain_spares_the_next_consumer_with_the_same_id() {
+    let mut cluster = with_two_groups();
+    let mut old = Client::of_a(&cluster);
+    old.join("ledger", "pod-0", "CLUSTERING");
+    cluster.kill(4);
+    cluster.run(1, "group change ledger --drain pod-0");
+    let is_drained = |mut client: Client| {
+        String::from_utf8_lossy(&client.call(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG, "", "").body)
+            .contains("pod-0")
+    };
+    assert!(is_drained(Client::of_a(&cluster)));
+    // A change counts as missed only after some seconds.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    drop(old);
+    wait_until("the end of the drain", || !is_drained(Client::of_a(&cluster)));
+    cluster.start(&[4]);
+    wait_until("a later change", || cluster.run(1, "group change ledger --max-retries 3").0 == 0);
+    assert!(!is_drained(Client::of_b(&cluster)));
 }

@@ -15,6 +15,7 @@ use crate::consume::owed::{ConsumeState, PassReason, consume_state_of, pass_reas
 use crate::error::{Error, FilterError};
 use crate::leader::{Entry, Leadership};
 use crate::queue::filter::Filter;
+use crate::queue::lost_offsets::RestoredQueue;
 use crate::queue::retry_queues::GroupTopic;
 use crate::queue::stale_offsets::GroupPlace;
 use crate::state::{BarrierCommand, Barriers, Reshaping, Subscriber, SubscriptionGroup};
@@ -42,6 +43,7 @@ impl<C: Connection> Broker<C> {
     /// Commits the offset that a consumer asks for, in either protocol.
     pub fn commit_offset(
         &self,
+        connection: u64,
         group: &str,
         topic: &str,
         queue_id: u32,
@@ -54,6 +56,8 @@ impl<C: Connection> Broker<C> {
             return Ok(CommitOutcome::Ignored);
         }
         let offset = GroupPlace { replica: &self.replica, group, topic, queue_id }.offset_to_commit(offset);
+        let restored = RestoredQueue::of(&self.replica, connection, topic, queue_id);
+        let offset = restored.map_or(offset, |queue| queue.offset_to_commit(group, offset));
         self.offsets.commit_offset(group, topic, queue_id, offset)
     }
 
@@ -64,6 +68,14 @@ impl<C: Connection> Broker<C> {
         if let Some(asker) = recent.asker(connection, topic, queue_id) {
             recent.queries.record(asker, offset);
         }
+        if let Some(queue) = RestoredQueue::of(&self.replica, connection, topic, queue_id) {
+            queue.note_told(offset);
+        }
+    }
+
+    /// Returns the client id with which a connection has joined a consumer group.
+    pub fn consumer_id(&self, group: &str, connection: u64) -> Option<Arc<str>> {
+        self.clients.client_id(group, connection)
     }
 
     /// Writes the pending consumer offsets to the log.

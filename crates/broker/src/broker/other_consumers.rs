@@ -1,16 +1,15 @@
 //! The leader's part in the exchange by which broker groups learn of each other's consumers: who has begun a topic, and how far
 //! a drain has come.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet};
 
-use raftmq_world::hash::hash_of;
+use raftmq_world::hash::{HashSet, hash_of};
 use serde::{Deserialize, Serialize};
 
 use super::Broker;
 use crate::clients::Connection;
 use crate::consume::broadcasters::write_in_parts;
-use crate::consume::reader_list::{ReaderList, ReaderStatus};
+use crate::consume::reader_list::{ListedReaders, ReaderDigests, ReaderList, ReaderPage, ReaderStatus};
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::limits::AWAITED_READERS_MAX;
@@ -19,42 +18,26 @@ use crate::queue::QueueKind;
 use crate::replica::Replica;
 use crate::state::{AwaitedReader, Named, NamedCommand, ReaderKey};
 
-const READERS_PER_REPORT_MAX: usize = 10_000;
-/// The sizes of the tables do not show every change of the readers, so these are also listed anew at this interval.
-const STAMP_INTERVAL_MS: i64 = 30_000;
 /// A broadcasting consumer has chosen its place this long after its first heartbeat. Clients rebalance every 20 s.
 const ARRIVAL_MS_MAX: i64 = 60_000;
 
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub struct ConsumerQuery {
-    /// The stamp of the readers that the sender has.
-    pub stamp: Option<u64>,
-    /// The name of the last reader on the previous page.
-    pub after: String,
-}
-
 #[derive(Debug, Deserialize, Serialize)]
 pub struct ConsumerReport {
-    pub stamp: u64,
-    /// Empty if the query has the same stamp.
-    pub readers: BTreeMap<String, ReaderStatus>,
-    pub has_more: bool,
+    pub readers: ReaderPage,
+    /// True if the readers have changed since they were listed.
+    pub is_outdated: bool,
     pub drains: Vec<DrainProgress>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub struct OtherReader {
-    pub status: ReaderStatus,
-    /// The end of this broker group's log before it could have learned of the reader.
-    pub since: u64,
-}
-
-/// The readers on the other broker groups, by name.
-#[derive(Debug)]
+/// The readers on one other broker group.
+#[derive(Clone, Debug)]
 pub struct OtherReaders {
-    pub readers: BTreeMap<String, OtherReader>,
-    /// The broker groups that do not answer, each with the end of the own log before its last report.
-    pub silent: BTreeMap<String, u64>,
+    pub broker: String,
+    pub list: ReaderList,
+    /// The end of this broker group's log before it could have learned of the new ones.
+    pub since: u64,
+    /// False if the list may lack some, as when their broker group does not answer.
+    pub is_complete: bool,
 }
 
 impl<C: Connection> Broker<C> {
@@ -62,95 +45,120 @@ impl<C: Connection> Broker<C> {
     ///
     /// # Errors
     /// This member is not the leader.
-    pub fn consumer_report(&self, query: &ConsumerQuery) -> Result<ConsumerReport, Error> {
+    pub fn consumer_report(&self, known: &ReaderDigests) -> Result<ConsumerReport, Error> {
+        self.replica.leader_term()?;
         let state = self.replica.state();
-        let interval = self.replica.group().clock().now_ms() / STAMP_INTERVAL_MS;
-        let source = hash_of((
-            self.replica.leader_term()?,
-            state.offsets.count(),
-            state.broadcasters.version(),
-            interval,
-        ));
-        let mut list = self.reader_list.lock();
-        if list.source != source && (query.after.is_empty() || list.readers.is_empty()) {
-            let readers = self.readers();
-            *list = ReaderList { source, stamp: hash_of(&readers), readers };
+        let clock = self.replica.group().clock();
+        let running = self.roster().running();
+        let versions = [state.offsets.names_version(), state.broadcasters.version(), state.groups.version()];
+        let source = hash_of((versions, &running));
+        let mut listed = self.listed_readers.lock();
+        let age_ms = clock.now_ms().abs_diff(listed.listed_ms);
+        if listed.source != source && u128::from(age_ms) >= listed.list.pause().as_millis() {
+            *listed = ListedReaders { list: self.readers(running), source, listed_ms: clock.now_ms() };
         }
-        let stamp = list.stamp;
-        let later = list.readers.range::<String, _>((Bound::Excluded(&query.after), Bound::Unbounded));
-        let mut later =
-            later.take_while(|_| query.stamp != Some(stamp)).map(|(name, status)| (name.clone(), *status));
         Ok(ConsumerReport {
-            stamp,
-            readers: later.by_ref().take(READERS_PER_REPORT_MAX).collect(),
-            has_more: later.next().is_some(),
+            readers: listed.list.page_for(known),
+            is_outdated: listed.source != source,
             drains: self.consumer_groups().drains.own(),
         })
     }
 
-    fn readers(&self) -> BTreeMap<String, ReaderStatus> {
+    fn readers(&self, running: BTreeSet<String>) -> ReaderList {
         let state = self.replica.state();
-        let mut begun: Vec<_> = state.broadcasters.all().iter().map(|known| known.name.clone()).collect();
-        state.offsets.for_each_name(|group, topic| {
+        let mut list = ReaderList::default();
+        running.into_iter().for_each(|name| list.add(name, ReaderStatus::Broadcasting));
+        state.broadcasters.all().iter().for_each(|known| list.add(known.name.clone(), ReaderStatus::Begun));
+        state.offsets.for_each_topic(|group, topic, _| {
             // A lane has its own start.
             if !QueueKind::of_topic(topic).is_retries() && !state.groups.is_lane(group) {
-                begun.push(ReaderKey { group, topic, broadcaster: None }.name());
+                list.add(ReaderKey { group, topic, broadcaster: None }.name(), ReaderStatus::Begun);
             }
         });
-        let running = self.roster().running().into_iter().map(|name| (name, ReaderStatus::Broadcasting));
-        begun.into_iter().map(|name| (name, ReaderStatus::Begun)).chain(running).collect()
+        list
     }
 
     /// Enters those readers of other broker groups that have no place here, and removes the ones that have come or ended.
     ///
     /// # Errors
     /// This member is not the leader, or the change is not stored.
-    pub async fn await_readers(&self, others: &OtherReaders) -> Result<(), Error> {
+    pub async fn await_readers(&self, others: Vec<OtherReaders>) -> Result<(), Error> {
         if self.replica.group().feature_level() < AwaitedReader::FEATURE_LEVEL {
             return Ok(());
         }
-        let state = self.replica.state();
+        let leadership = Leadership::current(&self.replica)?;
         let running = self.roster().running();
-        let own_status = |name: &str| match ReaderKey::of_name(name) {
+        let compare = move |replica: &Replica| Comparison { replica, running, others }.commands();
+        write_in_parts(&leadership, self.replica.read(compare).await?).await
+    }
+}
+
+/// The readers on this broker group and on the others.
+struct Comparison<'a> {
+    replica: &'a Replica,
+    /// The broadcasting consumers that run here.
+    running: BTreeSet<String>,
+    others: Vec<OtherReaders>,
+}
+
+impl Comparison<'_> {
+    fn own_status(&self, name: &str) -> Option<ReaderStatus> {
+        let state = self.replica.state();
+        match ReaderKey::of_name(name) {
             ReaderKey { group, topic, broadcaster: None } => {
                 state.offsets.has_begun(group, topic).then_some(ReaderStatus::Begun)
             }
-            _ if running.contains(name) => Some(ReaderStatus::Broadcasting),
+            _ if self.running.contains(name) => Some(ReaderStatus::Broadcasting),
             _ => state.broadcasters.has(name).then_some(ReaderStatus::Begun),
-        };
-        let now_ms = self.replica.group().clock().now_ms();
+        }
+    }
+
+    /// Returns the readers that have no place here, each with the physical offset from which it is owed messages.
+    fn missing(&self) -> BTreeMap<String, u64> {
+        let is_returning = self.replica.is_returning();
         // A broadcasting consumer can have kept its connection through an outage, and still have lost its route.
-        let best = if self.replica.is_returning() { ReaderStatus::Begun } else { ReaderStatus::Broadcasting };
-        let missing = others.readers.iter().filter(|(name, other)| {
-            own_status(name).map(|status| best.min(status)) < Some(other.status)
-                && queue_count(&self.replica, ReaderKey::of_name(name).topic) > 0
-        });
-        let silent =
-            others.silent.iter().map(|(broker, since)| (ReaderKey::of_silent(broker).name(), *since));
-        let mut missing: BTreeMap<_, _> =
-            missing.map(|(name, other)| (name.clone(), other.since)).chain(silent).collect();
+        let best = if is_returning { ReaderStatus::Begun } else { ReaderStatus::Broadcasting };
+        let mut missing = BTreeMap::new();
+        for other in &self.others {
+            let absent = other.list.iter().filter(|(name, status)| {
+                self.own_status(name).map(|own| best.min(own)) < Some(*status)
+                    && queue_count(self.replica, ReaderKey::of_name(name).topic) > 0
+            });
+            let named = absent.map(|(name, _)| name);
+            let unknown = (!other.is_complete).then(|| ReaderKey::of_silent(&other.broker).name());
+            for name in named.cloned().chain(unknown) {
+                let since = missing.entry(name).or_insert(other.since);
+                *since = other.since.min(*since);
+            }
+        }
+        missing
+    }
+
+    fn has_arrived(&self, known: &AwaitedReader) -> bool {
+        let ReaderKey { group, broadcaster, .. } = known.key();
+        let assigning = ReaderKey { group, topic: "", broadcaster }.name();
+        self.running.contains(&known.name) || self.running.contains(&assigning)
+    }
+
+    fn commands(&self) -> Vec<NamedCommand<AwaitedReader>> {
+        let now_ms = self.replica.group().clock().now_ms();
+        let mut missing = self.missing();
+        let knows_all = self.others.iter().all(|other| other.is_complete);
+        let reported: HashSet<&String> =
+            self.others.iter().flat_map(|other| other.list.iter()).map(|(name, _)| name).collect();
         let mut commands = Vec::new();
-        for known in state.awaited_readers.all() {
+        for known in self.replica.state().awaited_readers.all() {
             let name = known.name.clone();
-            let has_ended = others.silent.is_empty() && !others.readers.contains_key(&name);
+            let has_ended = knows_all && !reported.contains(&name);
             let has_chosen = known.arrived_ms.is_some_and(|ms| now_ms - ms > ARRIVAL_MS_MAX);
             if let Some(since) = missing.remove(&name) {
-                commands.extend(
-                    known
-                        .arrived_ms
-                        .map(|_| NamedCommand::Put(AwaitedReader { name, since, arrived_ms: None })),
-                );
-            } else if has_ended || has_chosen || !lacks_offset(&self.replica, known.key()) {
+                let again = AwaitedReader { name, since, arrived_ms: None };
+                commands.extend(known.arrived_ms.map(|_| NamedCommand::Put(again)));
+            } else if has_ended || has_chosen || !lacks_offset(self.replica, known.key()) {
                 commands.push(NamedCommand::Delete { name });
-            } else if known.key().broadcaster.is_some()
-                && known.arrived_ms.is_none()
-                && own_status(&name).is_some()
-            {
-                commands.push(NamedCommand::Put(AwaitedReader {
-                    name,
-                    since: known.since,
-                    arrived_ms: Some(now_ms),
-                }));
+            } else if known.arrived_ms.is_none() && self.has_arrived(&known) {
+                let arrived = AwaitedReader { name, since: known.since, arrived_ms: Some(now_ms) };
+                commands.push(NamedCommand::Put(arrived));
             }
         }
         // The readers of a broker group that answers again are stored before the end of its silence.
@@ -158,7 +166,7 @@ impl<C: Connection> Broker<C> {
             value: AwaitedReader { name, since, arrived_ms: None },
             max: AWAITED_READERS_MAX as u32,
         });
-        write_in_parts(&Leadership::current(&self.replica)?, new.chain(commands).collect()).await
+        new.chain(commands).collect()
     }
 }
 

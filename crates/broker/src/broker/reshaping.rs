@@ -12,6 +12,7 @@ use super::Broker;
 use crate::clients::{Client, Connection, ConsumeType};
 use crate::consume::broadcasters::Roster;
 use crate::consume::owed::{Backlog, LiteLag, is_bound};
+use crate::counters::pullers::LastPull;
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::queue::QueueKind;
@@ -30,8 +31,8 @@ pub struct BroadcastReader<C> {
     pub client: Client<C>,
     /// True if the consumer reads such a queue, and this member has not seen it at the end of that queue.
     pub is_behind: bool,
-    /// The consumer has fetched nothing from such a queue since this time.
-    pub fetched_ms: i64,
+    /// The last pull of its connection in each such queue.
+    pub pulls: Vec<LastPull>,
     /// The topics and queue ids of the other such queues with messages that the consumer has not pulled from this member. It
     /// needs them only if its application has assigned them to it.
     pub unseen: BTreeSet<(String, u32)>,
@@ -152,7 +153,7 @@ impl<C: Connection> Broker<C> {
                     group: group.clone(),
                     client,
                     is_behind: false,
-                    fetched_ms: 0,
+                    pulls: Vec::new(),
                     unseen: BTreeSet::new(),
                 };
                 for &(topic, queue_id, end) in ends.clone() {
@@ -163,7 +164,7 @@ impl<C: Connection> Broker<C> {
                         reader.client.connection.id(),
                     ) {
                         Some(pull) => {
-                            reader.fetched_ms = reader.fetched_ms.max(pull.time_ms);
+                            reader.pulls.push(pull);
                             reader.is_behind |= pull.offset < end.cast_signed()
                                 || self.skips_new_queue(&reader, topic, queue_id)
                         }

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::BROADCASTERS_MAX;
 use crate::replica::Replica;
-use crate::state::{Broadcaster, BroadcasterKey, Named, NamedCommand, NamedTable};
+use crate::state::{BroadcastPlace, Broadcaster, BroadcasterKey, Named, NamedCommand, NamedTable};
 
 /// A consumer is forgotten after it has been stopped for this long.
 const STOPPED_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -145,7 +145,16 @@ impl<C: Connection> Roster<'_, C> {
                 .is_none()
                 .then_some(NamedCommand::Put(Broadcaster { stopped_ms: Some(now_ms), ..known }))
         };
-        write_in_parts(leadership, self.stopped().into_iter().filter_map(command).collect()).await
+        write_in_parts(leadership, self.stopped().into_iter().filter_map(command).collect()).await?;
+        self.remove_ended_places(leadership).await
+    }
+
+    async fn remove_ended_places(&self, leadership: &Leadership) -> Result<(), Error> {
+        let state = self.replica.state();
+        let ended =
+            state.broadcast_places.all().into_iter().filter(|place| !state.broadcasters.has(&place.name));
+        let deletions = ended.map(|place| NamedCommand::Delete { name: place.name.clone() }).collect();
+        write_in_parts::<BroadcastPlace>(leadership, deletions).await
     }
 
     /// Removes the stopped consumers of a consumer group, and returns their client ids.
@@ -162,6 +171,7 @@ impl<C: Connection> Roster<'_, C> {
             stopped.into_iter().map(|known| NamedCommand::Delete { name: known.name }).collect(),
         )
         .await?;
+        self.remove_ended_places(leadership).await?;
         Ok(ids)
     }
 

@@ -19,7 +19,7 @@ use crate::replica::Replica;
 use crate::state::{PopQueue, Receipt};
 
 /// A skip passes at most this many earlier messages that the consumer group does not get.
-const PASSED_MESSAGES_MAX: u64 = 1024;
+const PASSED_MESSAGES_MAX: u64 = 100_000;
 
 /// The way in which a message leaves a consumer group's backlog when it is skipped.
 #[derive(Clone, Debug)]
@@ -122,11 +122,19 @@ impl Intervention<'_> {
         }
         match self.first_own(&queue, next, offset)? {
             first if first == offset => Ok(Skip::Offset(OffsetSkip { queue, committed, offset })),
+            first if first == next + PASSED_MESSAGES_MAX => refusal(
+                ACTION,
+                &format!(
+                    "too many messages for other consumers come before it: reset this queue of {group} to \
+                     offset {first}, which loses nothing, and try again"
+                ),
+            ),
             first => refusal(
                 ACTION,
                 &format!(
                     "the consumer group {group} has not consumed the message at offset {first} of {} yet, \
-                     and would lose it: only the next message of a queue can be skipped",
+                     and would lose it: only the next message of a queue can be skipped. If its filter rejects \
+                     the earlier ones, start a push consumer or reset the queue to offset {offset} first",
                     queue.topic
                 ),
             ),

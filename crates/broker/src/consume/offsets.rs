@@ -24,7 +24,6 @@ use crate::error::{Error, LimitReached};
 use crate::leader::{CommitLock, Entry, Leadership, in_time};
 use crate::limits::{Limits, OFFSETS_BATCH_DELAY, OFFSETS_COMMAND_BYTES};
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::queue::queues::NewGroupQueue;
 use crate::queue::retry_queues::is_retry_queue_of;
 use crate::replica::Replica;
 use crate::state::{
@@ -624,20 +623,6 @@ impl PendingOffsetTable {
     }
 }
 
-/// Returns the offset at which a group without a committed offset starts, by the rule of RocketMQ 4.9. `memory_bytes` is the size
-/// of the machine's RAM.
-///
-/// The result is 0 if the queue's message at offset 0 still exists and is probably in the page cache. It is also 0 if the queue
-/// has never had a message, because a client that starts at the end would skip the messages that arrive before it asks for the
-/// end offset. Otherwise the result is `None`, and the client's `consumeFromWhere` setting decides.
-pub fn initial_offset(queue: Option<NewGroupQueue>, memory_bytes: u64) -> Option<u64> {
-    /// RocketMQ assumes that the tail of the log is cached in this percentage of the RAM.
-    const LOG_PERCENT: u64 = 40;
-    let queue = queue?;
-    let is_recent = queue.bytes_behind <= memory_bytes / 100 * LOG_PERCENT;
-    (queue.max_offset == 0 || queue.min_offset == 0 && is_recent).then_some(0)
-}
-
 #[cfg(test)]
 mod tests {
     use raftmq_raft::Table as _;
@@ -807,20 +792,5 @@ mod tests {
         for batch in batches {
             Change::new::<Offsets>(&OffsetCommand::Commit(batch)).unwrap();
         }
-    }
-
-    #[test]
-    fn new_group_starts_at_first_message_of_recent_queue_only() {
-        let queue =
-            |min_offset, max_offset, bytes_behind| NewGroupQueue { min_offset, max_offset, bytes_behind };
-        assert_eq!(initial_offset(Some(queue(0, 5, 400)), 1000), Some(0));
-        assert_eq!(initial_offset(Some(queue(0, 5, 401)), 1000), None);
-        assert_eq!(
-            initial_offset(Some(queue(0, 0, u64::MAX)), 1000),
-            Some(0),
-            "the group starts with the first message"
-        );
-        assert_eq!(initial_offset(Some(queue(1, 5, 0)), 1000), None);
-        assert_eq!(initial_offset(None, 1000), None);
     }
 }

@@ -1,11 +1,11 @@
 //! The connection that has last pulled each queue for a consumer group. Concurrent consumers divide the
-//! queues among themselves, so only their pulls tell which one has a queue. For queues that take no more sends, the table
-//! also has the offset of each connection, because nothing else tells how far a broadcasting consumer has read.
+//! queues among themselves, so only their pulls tell which one has a queue. For broadcasting consumers, and in queues that
+//! take no more sends, the table also has the offset of each connection, because nothing else tells how far it has read.
 
 use parking_lot::Mutex;
 use raftmq_world::hash::{HashMap, hash_of};
 
-/// The table is emptied at this size, which takes 7 MiB. Consumers that still run enter it again.
+/// The table is emptied at this size, which takes 9 MiB. Consumers that still run enter it again.
 const QUEUES_MAX: usize = 200_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +13,8 @@ pub struct LastPull {
     pub connection: u64,
     pub time_ms: i64,
     pub offset: i64,
+    /// The lowest offset that the connection is known to have pulled.
+    pub lowest_offset: i64,
 }
 
 /// The key is the hash of consumer group, topic and queue id, or of these and a connection.
@@ -26,10 +28,10 @@ impl Pullers {
 
     /// Keeps the first pull at each offset.
     pub(crate) fn record_of_connection(&self, group: &str, topic: &str, queue_id: u32, pull: LastPull) {
-        if self
-            .of_connection(group, topic, queue_id, pull.connection)
-            .is_none_or(|known| known.offset != pull.offset)
-        {
+        let known = self.of_connection(group, topic, queue_id, pull.connection);
+        if known.is_none_or(|known| known.offset != pull.offset) {
+            let pull =
+                LastPull { lowest_offset: known.unwrap_or(pull).lowest_offset.min(pull.offset), ..pull };
             self.insert(hash_of((group, topic, queue_id, pull.connection)), pull);
         }
     }

@@ -238,11 +238,11 @@ impl Traffic {
         queue_id: u32,
         connection: u64,
         offset: i64,
-        takes_sends: bool,
+        is_per_connection: bool,
     ) {
-        let pull = LastPull { connection, time_ms: self.clock.now_ms(), offset };
+        let pull = LastPull { connection, time_ms: self.clock.now_ms(), offset, lowest_offset: offset };
         self.pullers.record(group, topic, queue_id, pull);
-        if !takes_sends {
+        if is_per_connection {
             self.pullers.record_of_connection(group, topic, queue_id, pull);
         }
     }

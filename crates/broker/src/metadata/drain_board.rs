@@ -12,7 +12,7 @@ pub struct DrainProgress {
     /// True while the consumer has unfinished messages.
     pub(crate) is_busy: bool,
     /// True while the process to which the drain applies is connected.
-    pub(crate) is_connected: bool,
+    pub is_connected: bool,
 }
 
 #[derive(Debug, Default)]
@@ -35,12 +35,7 @@ impl DrainBoard {
     }
 
     /// Returns true if the drain of a consumer meets a condition on another broker group.
-    pub(crate) fn is_elsewhere(
-        &self,
-        group: &str,
-        client_id: &str,
-        condition: fn(&DrainProgress) -> bool,
-    ) -> bool {
+    pub fn is_elsewhere(&self, group: &str, client_id: &str, condition: fn(&DrainProgress) -> bool) -> bool {
         self.others
             .lock()
             .iter()

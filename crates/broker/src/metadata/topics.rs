@@ -72,12 +72,32 @@ impl TopicRegistry {
         topic::is_system_topic(name) || name == self.cluster || name == self.broker_name || is_reply_topic()
     }
 
+    /// A retiring broker group opens no further queue, because no barrier would keep the order when it closes again.
+    fn stays_closed(&self, name: &str) -> bool {
+        self.replica.is_retiring()
+            && !self.is_system_topic(name)
+            && !topic::is_retry_or_dead_letter_queue(name)
+    }
+
     /// Creates a topic or changes it, as an operator or a tool asks.
     ///
     /// # Errors
     /// The change breaks a rule or a limit, or this member is not the leader.
     pub async fn change_topic(&self, change: &TopicChange) -> Result<(), Error> {
-        let topic = change.apply(self.replica.state().topics.get(&change.name).as_deref())?;
+        let before = self.replica.state().topics.get(&change.name);
+        let mut topic = change.apply(before.as_deref())?;
+        if self.stays_closed(&topic.name) {
+            match before {
+                None => topic.perm &= !perm::WRITE,
+                Some(before) if before.sent_queues() < topic.sent_queues() => {
+                    return Err(Error::ChangeRejected(format!(
+                        "cannot open queues of {} on {}, because that broker group is being retired: choose another one",
+                        topic.name, self.broker_name
+                    )));
+                }
+                Some(_) => {}
+            }
+        }
         tracing::info!(
             topic = topic.name,
             read = topic.read_queues,
@@ -95,7 +115,7 @@ impl TopicRegistry {
         if default_topic == topic::AUTO_CREATE_TOPIC {
             self.wait_for_system_topic(default_topic).await;
         }
-        if !self.dynamic_config.current().auto_create_topic {
+        if !self.dynamic_config.current().auto_create_topic || self.stays_closed(name) {
             return Err(missing());
         }
         let default_topic = self.replica.state().topics.get(default_topic).ok_or_else(missing)?;

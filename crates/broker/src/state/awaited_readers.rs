@@ -19,7 +19,7 @@ pub struct ReaderKey<'a> {
 }
 
 impl<'a> ReaderKey<'a> {
-    /// Stands for the unknown readers of a broker group that does not answer. No consumer group has the empty name.
+    /// Stands for the unknown readers of a broker group that has not reported them all. No consumer group has the empty name.
     pub(crate) fn of_silent(broker: &'a str) -> Self {
         Self { group: "", topic: "", broadcaster: Some(broker) }
     }
@@ -88,5 +88,10 @@ impl AwaitedReaders {
     /// Returns the physical offset since which a broker group has not reported its readers.
     pub fn silent_since(&self, broker: &str) -> Option<u64> {
         self.since(ReaderKey::of_silent(broker))
+    }
+
+    /// Returns the physical offset from which a reader may be owed messages that no report has named yet.
+    pub(crate) fn unknown_since(&self) -> Option<u64> {
+        self.of_group("").iter().map(|silent| silent.since).min()
     }
 }

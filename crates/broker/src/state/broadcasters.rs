@@ -1,7 +1,7 @@
 //! The table of the broadcasting consumers that the broker group has seen. Such a consumer keeps its offsets on its own host,
 //! so without this table nothing would tell that a stopped one still needs a topic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
@@ -80,5 +80,35 @@ impl Broadcasters {
     pub(crate) fn has_read_before(&self, key: BroadcasterKey<'_>, physical_offset: u64) -> bool {
         let mut known = [key.name(), key.assigning_name()].into_iter().filter_map(|name| self.get(&name));
         known.any(|known| known.since < physical_offset)
+    }
+}
+
+/// The offsets of a broadcasting consumer whose client can forget them, or may not have saved any.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BroadcastPlace {
+    /// The name of the [`BroadcasterKey`].
+    pub(crate) name: String,
+    pub(crate) offsets: BTreeMap<u32, u64>,
+}
+
+impl Named for BroadcastPlace {
+    const TABLE_ID: u8 = 39;
+    const TABLE_NAME: &'static str = "places of broadcasting consumers";
+    const FEATURE_LEVEL: FeatureLevel = 10;
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+pub type BroadcastPlaces = NamedTable<BroadcastPlace>;
+
+impl BroadcastPlaces {
+    pub fn offset(&self, key: BroadcasterKey<'_>, queue_id: u32) -> Option<u64> {
+        self.get(&key.name())?.offsets.get(&queue_id).copied()
+    }
+
+    pub fn has_group(&self, group: &str) -> bool {
+        !self.with_prefix(&format!("{group}{SEPARATOR}")).is_empty()
     }
 }

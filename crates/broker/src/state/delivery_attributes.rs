@@ -84,7 +84,7 @@ impl Groups {
     }
 
     /// Returns all lanes of a base group, even those that its lane set has forgotten.
-    pub(crate) fn lanes_of(&self, base: &str) -> Vec<Arc<SubscriptionGroup>> {
+    pub fn lanes_of(&self, base: &str) -> Vec<Arc<SubscriptionGroup>> {
         let mut lanes = self.all();
         lanes.retain(|group| group.lane().is_some_and(|lane| lane.base == base));
         lanes

@@ -388,6 +388,9 @@ fn changes() -> Vec<(&'static str, Change)> {
             change::<Broadcasters>(NamedCommand::Delete { name: sample_broadcaster().name }),
         ),
         ("broadcaster put", change::<Broadcasters>(NamedCommand::Put(sample_broadcaster()))),
+        ("place added", change::<BroadcastPlaces>(NamedCommand::Add { value: sample_place(), max: 9 })),
+        ("place deleted", change::<BroadcastPlaces>(NamedCommand::Delete { name: sample_place().name })),
+        ("place put", change::<BroadcastPlaces>(NamedCommand::Put(sample_place()))),
         ("reader added", change::<AwaitedReaders>(NamedCommand::Add { value: sample_reader(), max: 9 })),
         ("reader deleted", change::<AwaitedReaders>(NamedCommand::Delete { name: sample_reader().name })),
         ("reader put", change::<AwaitedReaders>(NamedCommand::Put(sample_reader()))),
@@ -489,6 +492,10 @@ fn sample_records(scope: Scope) -> Vec<Record> {
 fn sample_broadcaster() -> Broadcaster {
     let name = BroadcasterKey { group: "g", topic: Some("t"), client_id: "c" }.name();
     Broadcaster { name, since: 1, stopped_ms: Some(2), first_queues: 3, begun_queues: [4].into() }
+}
+
+fn sample_place() -> BroadcastPlace {
+    BroadcastPlace { name: sample_broadcaster().name, offsets: [(1, 2)].into() }
 }
 
 fn sample_reader() -> AwaitedReader {
@@ -629,7 +636,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        30,
+        31,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -42,6 +42,7 @@
 //! | [`Skips`] | 36 | the ranges that consumer groups have skipped, and the filters that they have had |
 //! | [`Events`] | 37 | recent elections, restarts and other events |
 //! | [`AwaitedReaders`] | 38 | the readers that have begun a topic only on other broker groups |
+//! | [`BroadcastPlaces`] | 39 | the offsets of broadcasting consumers that can forget them |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -123,7 +124,7 @@ pub use awaited_readers::{AwaitedReader, AwaitedReaders, ReaderKey};
 pub(crate) use barriers::NEVER;
 pub use barriers::{Barrier, BarrierCommand, Barriers, Reshaping, RoutePhase, Stage};
 pub(crate) use broadcast_pulls::{BroadcastPulls, NewQueue};
-pub use broadcasters::{Broadcaster, BroadcasterKey, Broadcasters};
+pub use broadcasters::{BroadcastPlace, BroadcastPlaces, Broadcaster, BroadcasterKey, Broadcasters};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
 pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
@@ -155,12 +156,14 @@ pub use lite_subscriptions::{LiteNames, LiteSubscriptionCommand, LiteSubscriptio
 pub use locks::{Locks, LocksImage, QueueLock, QueueLockRequest};
 pub use named::{AddOutcome, Named, NamedCommand, NamedTable, TableChanges};
 pub use offset_commit::OffsetCommit;
+pub(crate) use offset_queries::Asker;
 pub use offset_set::OffsetSet;
 pub use offsets::{OffsetCommand, Offsets, OffsetsImage, PendingReset};
 pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueueImage, Pops};
 pub use producer_keys::{DedupWindow, ProducerKeys};
 pub use recalls::{Recall, RecallOutcome, Recalls};
+pub(crate) use recent_deletions::RESTORE;
 pub(crate) use recent_deletions::{DELETIONS_FEATURE_LEVEL, OffsetHolder, StartMark};
 pub use recent_deletions::{DeletionCommand, RecentDeletions};
 pub use record_set::{Record, RecordSet, Scope, Subject, SubjectKind};
@@ -230,6 +233,7 @@ pub struct State {
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
     pub broadcasters: Arc<Broadcasters>,
+    pub broadcast_places: Arc<BroadcastPlaces>,
     pub awaited_readers: Arc<AwaitedReaders>,
     pub level_recalls: Arc<LevelRecalls>,
     pub(crate) broadcast_pulls: Arc<BroadcastPulls>,
@@ -260,6 +264,7 @@ impl Default for State {
             deployments: Arc::default(),
             lanes: Arc::default(),
             broadcasters: Arc::default(),
+            broadcast_places: Arc::default(),
             awaited_readers: Arc::default(),
             level_recalls: Arc::default(),
             broadcast_pulls: Arc::default(),
@@ -362,6 +367,7 @@ impl State {
             .with(self.offsets.skips.clone())
             .with(self.events.clone())
             .with(self.awaited_readers.clone())
+            .with(self.broadcast_places.clone())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The offsets of re-created queues that this member has told to clients. They tell a broadcasting consumer that has
+//! The offsets of re-created or restored queues that this member has told to clients. They tell a consumer that has
 //! chosen its place in the new queue from one that still has its place in the deleted queue. They are not replicated.
 
 use parking_lot::Mutex;
@@ -27,5 +27,14 @@ impl OffsetQueries {
 
     pub(crate) fn was_told(&self, asker: Asker<'_>, offset: u64) -> bool {
         self.0.lock().get(&hash_of((asker, offset))).is_some()
+    }
+
+    /// Notes that a connection has pulled the present queue from a valid offset.
+    pub(crate) fn record_reader(&self, asker: Asker<'_>, group: &str) {
+        self.0.lock().insert(hash_of((asker, group)), ());
+    }
+
+    pub(crate) fn has_read(&self, asker: Asker<'_>, group: &str) -> bool {
+        self.0.lock().get(&hash_of((asker, group))).is_some()
     }
 }

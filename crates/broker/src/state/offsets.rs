@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 use raftmq_message::child::is_light_queue;
@@ -18,7 +18,7 @@ use super::by_queue::QueueMap;
 use super::child_offsets::{ChildOffsets, is_child};
 use super::deferred::{DEPLOYMENT_FEATURE_LEVEL, Deferred};
 use super::offset_commit::OffsetCommit;
-use super::recent_deletions::{OffsetsByGroup, RecentDeletions};
+use super::recent_deletions::{OffsetsByGroup, RESTORE, RecentDeletions};
 use super::skips::Skips;
 use super::topics::Topics;
 use super::unfinished_upgrade::{Note, deletions_in, notes_of};
@@ -49,11 +49,19 @@ pub enum OffsetCommand {
     ForgetTopic { group: String, topic: String },
 }
 
+impl OffsetCommand {
+    /// Returns the command which says that all messages from a physical offset on were lost. It suits a log of any release.
+    pub fn restored_at(log_end: u64) -> Self {
+        Self::Commit(vec![Note::Generation(log_end).about(RESTORE)])
+    }
+}
+
 /// The offsets of all consumer groups.
 #[derive(Debug)]
 pub struct Offsets {
     topics: Arc<Topics>,
     committed: RwLock<QueueMap<u64>>,
+    names_version: AtomicU64,
     /// `get` finds these too, but no list has them.
     pub children: Arc<ChildOffsets>,
     /// Until an upgrade is finished, the commands and the image of this table carry the deletions.
@@ -92,6 +100,7 @@ impl Offsets {
             deferred: Arc::new(Deferred::new(topics.clone())),
             topics,
             committed: RwLock::default(),
+            names_version: AtomicU64::new(0),
             children: Arc::default(),
             skips: Arc::default(),
             deletions: Arc::default(),
@@ -111,6 +120,23 @@ impl Offsets {
     /// Returns true if a group has an offset in some queue of a topic.
     pub fn has_begun(&self, group: &str, topic: &str) -> bool {
         self.committed.read().has_topic(group, topic)
+    }
+
+    /// Returns a number that changes whenever a group begins a topic or loses its offsets there.
+    pub(crate) fn names_version(&self) -> u64 {
+        self.names_version.load(Ordering::Acquire)
+    }
+
+    fn change_names(&self, change: impl FnOnce(&mut QueueMap<u64>)) {
+        change(&mut self.committed.write());
+        self.names_version.fetch_add(1, Ordering::Release);
+    }
+
+    fn insert(&self, committed: &mut QueueMap<u64>, group: &str, topic: &str, queue_id: u32, offset: u64) {
+        if !committed.has_topic(group, topic) {
+            self.names_version.fetch_add(1, Ordering::Release);
+        }
+        committed.insert(group, topic, queue_id, offset);
     }
 
     /// Returns the groups that have an offset, in no particular order.
@@ -166,7 +192,7 @@ impl Offsets {
         let mut committed = self.committed.write();
         for commit in commits.iter().filter(|commit| self.has_topic(commit)) {
             if self.pending_reset(&commit.group, &commit.topic, commit.queue_id).is_none() {
-                committed.insert(&commit.group, &commit.topic, commit.queue_id, commit.offset);
+                self.insert(&mut committed, &commit.group, &commit.topic, commit.queue_id, commit.offset);
             }
         }
     }
@@ -228,7 +254,7 @@ impl Offsets {
         if is_child(queue_id) {
             self.children.set(group, topic, queue_id, offset);
         } else {
-            self.committed.write().insert(group, topic, queue_id, offset);
+            self.insert(&mut self.committed.write(), group, topic, queue_id, offset);
         }
     }
 
@@ -242,7 +268,7 @@ impl Offsets {
     }
 
     pub(super) fn forget_topic(&self, topic: &str) {
-        self.committed.write().remove_topic(topic);
+        self.change_names(|committed| committed.remove_topic(topic));
         self.children.forget_topic(topic);
         self.deferred.forget_topic(topic);
         self.skips.forget_topic(topic);
@@ -286,14 +312,14 @@ impl Table for Offsets {
             OffsetCommand::Reset(resets) => self.reset(&resets),
             OffsetCommand::ClearResets(applied) => self.clear_resets(&applied),
             OffsetCommand::ForgetGroup(group) => {
-                self.committed.write().remove_group(&group);
+                self.change_names(|committed| committed.remove_group(&group));
                 self.children.forget_group(&group);
                 self.deferred.forget_group(&group);
                 self.skips.forget_group(&group);
                 self.change_resets(|resets| resets.pending.remove_group(&group));
             }
             OffsetCommand::ForgetTopic { group, topic } => {
-                self.committed.write().remove_topic_of_group(&group, &topic);
+                self.change_names(|committed| committed.remove_topic_of_group(&group, &topic));
                 self.change_resets(|resets| resets.pending.remove_topic_of_group(&group, &topic));
             }
         }
@@ -329,7 +355,7 @@ impl Table for Offsets {
         for OffsetCommit { group, topic, queue_id, offset } in of_consumers {
             committed.insert(group, topic, *queue_id, *offset);
         }
-        *self.committed.write() = committed;
+        self.change_names(|old| *old = committed);
         let mut pending = QueueMap::default();
         for (OffsetCommit { group, topic, queue_id, offset }, number) in image.resets {
             pending.insert(&group, &topic, queue_id, PendingReset { offset, number });

@@ -4,6 +4,8 @@
 //! * Running consumers still have offsets from the deleted queue. `queue/stale_offsets.rs` recognizes these offsets.
 //! * The archive still has indexes of a deleted light queue. `queue/child_reader.rs` begins after these indexes.
 //!
+//! A restore counts as a deletion too, of the end of every queue. Its name is [`RESTORE`].
+//!
 //! [`Removals`](super::Removals) reports every deletion. Until the first command of this table, checkpoints have the
 //! content elsewhere, because earlier releases do not know the table (`unfinished_upgrade.rs`).
 
@@ -24,6 +26,9 @@ use super::offset_queries::{Asker, OffsetQueries};
 
 /// From this level on, the log and the checkpoints may name this table.
 pub(crate) const DELETIONS_FEATURE_LEVEL: FeatureLevel = 9;
+
+/// The name of the last restore or recovery, which no topic can have. Its generation is the end of the restored log.
+pub(crate) const RESTORE: &str = "(restore)";
 
 /// The oldest deleted topics are forgotten once their names and offsets together exceed this number. It is above the
 /// default limits of topics and offsets together, so that all topics of a full broker group can be deleted.
@@ -253,6 +258,9 @@ impl RecentDeletions {
     }
 
     pub(super) fn set_generation(&self, name: &str, generation: u64) {
+        if name == RESTORE {
+            self.record(name, OffsetsByGroup::new());
+        }
         if let Some(deletion) = self.known.write().content_for_change(name).get_mut(name) {
             deletion.generation = generation;
         }
@@ -266,7 +274,7 @@ impl RecentDeletions {
     }
 
     /// Returns the number of the last deletion of a topic.
-    pub(super) fn generation(&self, topic: &str) -> Option<u64> {
+    pub(crate) fn generation(&self, topic: &str) -> Option<u64> {
         self.read(topic, |deletion| Some(deletion.generation))
     }
 

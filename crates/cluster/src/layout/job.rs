@@ -130,6 +130,13 @@ impl Job {
         }
     }
 
+    pub(super) fn aim(&self) -> Option<&Aim> {
+        match self {
+            Self::Reshape(reshape, _) | Self::HandOver(reshape) => Some(&reshape.aim),
+            Self::Trim { .. } => None,
+        }
+    }
+
     /// Returns the time for which the job waits before it runs, and the clients for which it waits.
     pub(super) fn wait(&self) -> Option<(u64, Translated)> {
         match self {

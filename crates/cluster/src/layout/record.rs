@@ -11,7 +11,7 @@ use raftmq_api::tr;
 use raftmq_raft::GroupId;
 use serde::{Deserialize, Serialize};
 
-use super::job::Job;
+use super::job::{Aim, Job};
 
 /// The client ports of broker groups are this far apart, which leaves room for each one's VIP port.
 pub const PORT_STRIDE: u16 = 5;
@@ -271,6 +271,27 @@ impl Layout {
         let expected =
             self.live_groups().filter(|(_, group)| !group.nodes.is_empty() && group.founders.is_empty());
         expected.map(|(name, _)| name)
+    }
+
+    /// Returns the aims of the running change that concern the sends of topics.
+    fn aims(&self) -> impl Iterator<Item = &Aim> {
+        let steps = self.running_change().into_iter().flat_map(|change| &change.steps);
+        steps.filter_map(|step| match &step.task {
+            Task::Job(job) => job.aim(),
+            _ => None,
+        })
+    }
+
+    /// Returns the broker group that the running change empties.
+    pub fn retiring_group(&self) -> Option<&str> {
+        self.aims().find_map(|aim| match aim {
+            Aim::Bequeath { from, .. } => Some(from.as_str()),
+            _ => None,
+        })
+    }
+
+    pub fn is_spreading(&self, name: &str) -> bool {
+        self.aims().any(|aim| matches!(aim, Aim::Spread { topic, .. } if topic == name))
     }
 
     /// Returns the broker groups that may have queues of a topic. After a restore, they include those that have not answered yet.

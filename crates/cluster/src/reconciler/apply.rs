@@ -7,18 +7,19 @@ use std::time::Duration;
 use raftmq_api::{ChangeGroup, ChangeTopic, CreateGroup, Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
 use raftmq_broker::state::{Record, RecordCommand, Scope, Subject, SubjectKind};
+use raftmq_message::topic::is_dead_letter_queue;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::retention::{attribute_keeps_less, may_keep_less};
+use super::retention::{attribute_keeps_less, may_keep_less, sets_longer_retention};
 use crate::member::Member;
-use crate::records::definitions::{CREATION, FURTHER_CREATION, request_for, value_of};
+use crate::records::definitions::{CREATION, DRAIN_PREFIX, FURTHER_CREATION, request_for, value_of};
 use crate::records::{Reach, View, is_of_users, unavailable};
 
 /// A broker group that is far behind lets an operator's change have its turn after this time.
 const TURN_TIME_MAX: Duration = Duration::from_secs(1);
 const RESULTS_MAX: usize = 1024;
-/// A broker group that applies a creation this much later was away, and its clients may have come first.
+/// A broker group that applies a change this much later was away, and its clients may have come first.
 const LATE_MS: i64 = 3000;
 
 /// Names the records of one subject that come from one change.
@@ -30,9 +31,13 @@ struct Batch {
     numbers: Vec<u64>,
 }
 
-/// Remembers the last results, because the operator who waits for one may ask only after a round has applied the change.
 #[derive(Default)]
-pub(super) struct Applier(BTreeMap<ChangeId, Result<Value, Problem>>);
+pub(super) struct Applier {
+    /// The last results, because the operator who waits for one may ask only after a round has applied the change.
+    results: BTreeMap<ChangeId, Result<Value, Problem>>,
+    /// The version of the table of topics at the last look for new ones.
+    topics_version: u64,
+}
 
 fn id_of(record: &Record) -> ChangeId {
     (record.version, record.subject.clone())
@@ -97,7 +102,8 @@ impl Applier {
                 continue;
             }
             let mut records = Vec::from_iter(records);
-            records.retain(|record| !is_undone_by_restore(member, record));
+            records
+                .retain(|record| !is_undone_by_restore(member, record) && !is_outdated_drain(member, record));
             if let Some(first) = records.first() {
                 end_deleted_lane(member, first).await?;
             }
@@ -130,7 +136,28 @@ impl Applier {
                 member.recorder().mark_applied(&numbers).await.map_err(unavailable)?;
             }
         }
+        self.extend_new_dead_letter_topics(member).await?;
         of_users
+    }
+
+    /// A broker group creates a dead-letter topic only with its first dead letter, which may come after a change of its retention.
+    async fn extend_new_dead_letter_topics(&mut self, member: &Member) -> Result<(), Problem> {
+        let topics = &member.state().topics;
+        let version = topics.version();
+        let changed =
+            topics.changed_since(self.topics_version).map_or_else(|| topics.all(), |changes| changes.put);
+        for topic in
+            changed.iter().filter(|topic| is_dead_letter_queue(&topic.name) && topic.retention().is_none())
+        {
+            let mut records = member
+                .records(|set| View::new(set, member.name()).of(&SubjectKind::Topic.named(&topic.name)));
+            records.retain(|record| sets_longer_retention(member, record));
+            if let Some(record) = records.pop() {
+                make_change(member, &[record]).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
+            }
+        }
+        self.topics_version = version;
+        Ok(())
     }
 
     /// A change of users stays pending after any failure, because it may be a revocation.
@@ -159,16 +186,16 @@ impl Applier {
     }
 
     fn remember(&mut self, id: ChangeId, result: Result<Value, Problem>) {
-        if self.0.len() >= RESULTS_MAX {
-            self.0.pop_first();
+        if self.results.len() >= RESULTS_MAX {
+            self.results.pop_first();
         }
-        self.0.insert(id, result);
+        self.results.insert(id, result);
     }
 
     /// Applies the pending records, and returns the result of one for which an operator waits.
     pub(super) async fn result_of(&mut self, member: &Member, awaited: Record) -> Result<Value, Problem> {
         let applied = self.apply_pending(member).await;
-        if let Some(result) = self.0.get(&id_of(&awaited)) {
+        if let Some(result) = self.results.get(&id_of(&awaited)) {
             return result.clone();
         }
         applied?;
@@ -211,6 +238,18 @@ fn is_undone_by_restore(member: &Member, record: &Record) -> bool {
     let is_own =
         record.subject.kind == SubjectKind::Setting && OWN_SETTINGS.contains(&record.subject.name.as_str());
     is_restored_since(member, record.version.cast_signed()) && (is_own || may_keep_less(member, record))
+}
+
+/// A drain is meant for one process, whose successor may have taken its client id by now.
+fn is_outdated_drain(member: &Member, record: &Record) -> bool {
+    let goes_on =
+        |id: &str| member.drains().is_elsewhere(&record.subject.name, id, |drain| drain.is_connected);
+    let drained = record.field.strip_prefix(DRAIN_PREFIX).filter(|_| value_of(record) == true);
+    drained.is_some_and(|id| is_late(member, record) && !goes_on(id))
+}
+
+fn is_late(member: &Member, record: &Record) -> bool {
+    member.recorder().now_ms() > record.version.cast_signed().saturating_add(LATE_MS)
 }
 
 /// Returns true for a late deletion that would destroy what the operator has never seen, or has restored on purpose.
@@ -275,11 +314,10 @@ fn overrides_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {
 async fn apply(member: &Member, records: &[Arc<Record>]) -> Result<Value, Problem> {
     let first = &records[0];
     let result = make_change(member, records).await;
-    let is_late = member.recorder().now_ms() > first.version.cast_signed().saturating_add(LATE_MS);
     let succeeds_lane = running_lane_base(member, &first.subject).is_some();
     let was_created_automatically = first.field == CREATION
         && result.as_ref().is_err_and(|problem| problem.kind == ProblemKind::Exists)
-        && (is_late || succeeds_lane)
+        && (is_late(member, first) || succeeds_lane)
         && !is_restored_since(member, first.version.cast_signed())
         && overrides_of(member, &first.subject).is_empty();
     match request_for(records, |_| false)

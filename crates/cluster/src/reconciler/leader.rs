@@ -164,7 +164,10 @@ impl Reconciler<'_> {
                 ..RecordQuery::default()
             };
             let pages = peers.fetch(name, query).await;
-            let Some(page) = pages.into_iter().max_by_key(|page| page.next.number) else { return };
+            let Some(page) = pages.into_iter().max_by_key(|page| page.next.number) else {
+                self.memory.peers.lock().entry(name.to_owned()).or_default().has_more = false;
+                return;
+            };
             let recorder = self.member.recorder();
             let missed = self.member.restored_ms().map(|restored_ms| {
                 recorder.read(|set| {

@@ -19,6 +19,12 @@ pub(super) fn may_keep_less(member: &Member, record: &Record) -> bool {
     }
 }
 
+pub(super) fn sets_longer_retention(member: &Member, record: &Record) -> bool {
+    matches!(record.field.strip_prefix(ATTRIBUTE_PREFIX), Some(RETENTION_MS | RESERVE_TIME))
+        && value_of(record) != ""
+        && !may_keep_less(member, record)
+}
+
 pub(super) fn attribute_keeps_less(member: &Member, topic: &str, attribute: &str, value: &str) -> bool {
     let in_ms = |hours: &str| hours.parse::<u64>().map(|hours| hours.saturating_mul(3_600_000));
     let new = match (attribute, value) {

@@ -13,7 +13,7 @@ pub(crate) const CREATION: &str = "creation";
 /// The same for a subject that its writer had already. It does not replace the first settings.
 pub(crate) const FURTHER_CREATION: &str = "further creation";
 const MODE_PREFIX: &str = "mode/";
-const DRAIN_PREFIX: &str = "drain/";
+pub(crate) const DRAIN_PREFIX: &str = "drain/";
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";
 
 /// New values for some fields of one subject.

@@ -29,6 +29,9 @@ pub(crate) async fn lift_barriers(brokers: &Brokers) {
         let began = Instant::now();
         let mut is_idle = true;
         for leader in brokers.all_running() {
+            let is_retiring =
+                node.layout().is_some_and(|layout| layout.retiring_group() == Some(leader.name()));
+            leader.replica().set_retiring(is_retiring);
             let barriers = leader.state().barriers.all();
             if (!barriers.is_empty() || leader.state().handover.change().is_some()) && leader.is_leader() {
                 is_idle = false;

@@ -242,6 +242,9 @@ fn consumption_by(laggard: &Laggard, broker: &str) -> Translated {
         Laggard::Broadcaster { group, client_id } => {
             tr_all!("layout-wait-broadcaster", consumer = quoted(client_id), group, broker)
         }
+        Laggard::UnprovenBroadcaster { group, client_id } => {
+            tr_all!("layout-wait-broadcaster-restart", consumer = quoted(client_id), group, broker)
+        }
         Laggard::StoppedBroadcaster { group, client_id } => {
             tr_all!("layout-wait-stopped-broadcaster", consumer = quoted(client_id), group, broker)
         }

@@ -135,7 +135,10 @@ impl FirstGroup<'_> {
         let trimmed: BTreeSet<_> = shapes.writable_brokers().filter(has_surplus).cloned().collect();
         let mut plan = TopicPlan::default();
         if shapes.changes(&reshape) {
-            plan.notes.push(order_note(&shapes, &reshape, cluster_state.layout.route_seconds()));
+            plan.notes.push(match self.has_foreign_queues(&shapes).await {
+                true => tr!("layout-note-order-foreign-queues", topic),
+                false => order_note(&shapes, &reshape, cluster_state.layout.route_seconds()),
+            });
             let moves_lite_topics = !is_resize && shapes.0.values().any(|shape| shape.topic.is_parent());
             plan.notes.extend(moves_lite_topics.then(|| tr!("layout-note-order-lite-topics")));
             plan.notes.extend(short_wait_note(cluster_state.layout.route_seconds()));
@@ -143,7 +146,9 @@ impl FirstGroup<'_> {
         }
         if !trimmed.is_empty() {
             plan.notes.push(tr!("layout-note-removed-queues"));
-            let is_unread = trimmed.iter().any(|broker| shapes.0[broker].readers.is_empty());
+            let is_unread = trimmed.iter().any(|broker| {
+                shapes.0[broker].readers.is_empty() && shapes.0[broker].broadcasters.is_empty()
+            });
             plan.notes.extend(is_unread.then(|| tr!("layout-note-removed-unread", topic)));
             plan.notes.push(broadcasters_note());
             plan.jobs.push(Job::Trim { topic: topic.to_owned(), brokers: trimmed });
@@ -211,6 +216,7 @@ impl FirstGroup<'_> {
             Laggard::Group(group)
             | Laggard::Hidden { group, .. }
             | Laggard::Broadcaster { group, .. }
+            | Laggard::UnprovenBroadcaster { group, .. }
             | Laggard::StoppedBroadcaster { group, .. },
         ) = laggard
         {

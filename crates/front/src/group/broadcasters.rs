@@ -1,20 +1,20 @@
-//! Finds out whether broadcasting consumers have finished the queues that take no more sends. Such a consumer keeps its
+//! Finds out how far broadcasting consumers have come, above all in the queues that take no more sends. Such a consumer keeps its
 //! offsets on its own host. Its pulls show what it has fetched, and only the consumer itself can say what it still has to
 //! process. It would drop these messages together with their queue.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use raftmq_broker::BroadcastReader;
+use raftmq_broker::counters::pullers::LastPull;
 use raftmq_broker::state::Topic;
+use raftmq_broker::{BroadcastReader, ForgetfulConsumer};
 use raftmq_remoting::Command;
-use raftmq_remoting::body::{MessageQueue, RunningQueues};
+use raftmq_remoting::body::{MessageQueue, RunningProperties, RunningQueues};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::fastjson;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::group_context::GroupContext;
 use crate::limits::CONSUMER_STATUS_CALLS_MAX;
@@ -23,8 +23,18 @@ use crate::network::client_connection::ClientConnection;
 
 /// All consumers together get this long to answer, which is less than another node waits for the result.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
-/// A consumer that cannot report its fetched messages gets this long for them. It has up to 1,000 of each queue.
-const HIDDEN_CACHE_MS: i64 = 15 * 60_000;
+/// A consumer has pulled all its queues this long after its start. Clients rebalance every 20 s.
+const START_MS_MAX: u64 = 30_000;
+/// Clients save their own offsets at the same interval.
+const PLACE_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BroadcastProgress {
+    Behind,
+    /// The consumer has fetched everything, and its client cannot say what it has processed.
+    Unproven,
+    Finished,
+}
 
 /// One broadcasting consumer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,12 +44,12 @@ pub struct BroadcasterName {
 }
 
 impl GroupContext {
-    /// Returns the connected broadcasting consumers of these topics, each with true if it has finished the queues that take
+    /// Returns the connected broadcasting consumers of these topics, each with its progress in the queues that take
     /// no more sends.
     pub(crate) async fn broadcaster_progress(
         &self,
         topics: &[Arc<Topic>],
-    ) -> BTreeMap<BroadcasterName, bool> {
+    ) -> BTreeMap<BroadcasterName, BroadcastProgress> {
         let sent_queues: BTreeMap<_, _> =
             topics.iter().map(|topic| (topic.name.as_str(), topic.sent_queues())).collect();
         let is_closed = |queue: &MessageQueue| {
@@ -47,15 +57,15 @@ impl GroupContext {
             queue.broker_name == self.config.broker_name
                 && sent.is_some_and(|sent| i64::from(queue.queue_id) >= i64::from(*sent))
         };
-        let now_ms = self.process.epoch_ms();
         let deadline = Instant::now() + ANSWER_TIME;
         let readers = self.broker.broadcast_readers(topics).into_iter();
-        let checks: Vec<_> = readers.map(|reader| check(reader, &is_closed, deadline, now_ms)).collect();
+        let checks: Vec<_> = readers.map(|reader| check(reader, &is_closed, deadline)).collect();
         let mut results = stream::iter(checks).buffer_unordered(CONSUMER_STATUS_CALLS_MAX);
         let mut progress = BTreeMap::new();
-        while let Some((name, has_finished)) = results.next().await {
+        while let Some((name, own)) = results.next().await {
             // Several processes can have the same client id.
-            *progress.entry(name).or_insert(true) &= has_finished;
+            let least = progress.entry(name).or_insert(own);
+            *least = own.min(*least);
         }
         progress
     }
@@ -64,29 +74,78 @@ impl GroupContext {
 /// A consumer that does not answer has not finished. A consumer that reports no queues may have any queue, so it has
 /// finished only if it has pulled all closed queues to their ends.
 async fn check(
-    BroadcastReader { group, client, is_behind, fetched_ms, unseen }: BroadcastReader<ClientConnection>,
+    BroadcastReader { group, client, is_behind, pulls, unseen }: BroadcastReader<ClientConnection>,
     is_closed: &(impl Fn(&MessageQueue) -> bool + Sync),
     deadline: Instant,
-    now_ms: i64,
-) -> (BroadcasterName, bool) {
+) -> (BroadcasterName, BroadcastProgress) {
     let name = BroadcasterName { group, client_id: client.id.clone() };
     if is_behind {
-        return (name, false);
+        return (name, BroadcastProgress::Behind);
     }
     let call = client.connection.call(running_info_request(&name.group, &client.id), ANSWER_TIME);
-    let Ok(Ok(answer)) = timeout_at(deadline, call).await else { return (name, false) };
+    let Ok(Ok(answer)) = timeout_at(deadline, call).await else { return (name, BroadcastProgress::Behind) };
     let is_unseen =
         |queue: &MessageQueue| unseen.contains(&(queue.topic.clone(), queue.queue_id.cast_unsigned()));
-    let may_be_busy =
-        hides_its_cache(client.language, client.version) && now_ms - fetched_ms < HIDDEN_CACHE_MS;
-    (name, has_finished(&answer, is_closed, is_unseen).unwrap_or(unseen.is_empty() && !may_be_busy))
+    let progress = match has_finished(&answer, is_closed, is_unseen) {
+        Some(true) => BroadcastProgress::Finished,
+        None if unseen.is_empty() && may_hide_messages(&answer, &pulls) => BroadcastProgress::Unproven,
+        None if unseen.is_empty() => BroadcastProgress::Finished,
+        _ => BroadcastProgress::Behind,
+    };
+    (name, progress)
 }
 
-/// Returns true for the clients whose `DefaultLitePullConsumer` fetches messages in advance, and reports no queues.
-fn hides_its_cache(language: &str, version: i32) -> bool {
-    /// The protocol versions from 4.6.0, which brought that consumer, up to the last of 5.1.
-    const VERSIONS: Range<i32> = 333..453;
-    language == "JAVA" && VERSIONS.contains(&version)
+/// Before Java 5.2, `DefaultLitePullConsumer` fetches messages in advance, and reports no queues. It surely has none only if it
+/// has fetched none since its start.
+fn may_hide_messages(answer: &Command, pulls: &[LastPull]) -> bool {
+    let settings = fastjson::parse::<RunningProperties>(&answer.body).unwrap_or_default().properties;
+    let started_ms: i64 = settings.started_ms.and_then(|text| text.parse().ok()).unwrap_or(0);
+    let may_have_fetched = |pull: &LastPull| {
+        pull.lowest_offset < pull.offset || pull.time_ms.abs_diff(started_ms) > START_MS_MAX
+    };
+    settings.auto_commit.is_some() && pulls.iter().any(may_have_fetched)
+}
+
+/// Stores the offsets of the consumers that can lack their own.
+pub(crate) async fn keep_broadcast_places(context: Arc<GroupContext>) {
+    loop {
+        sleep(PLACE_INTERVAL).await;
+        let consumers = context.broker.forgetful_consumers().into_iter();
+        let calls: Vec<_> =
+            consumers.map(|consumer| with_offsets(consumer, &context.config.broker_name)).collect();
+        let consumers: Vec<_> = stream::iter(calls)
+            .buffer_unordered(CONSUMER_STATUS_CALLS_MAX)
+            .flat_map(stream::iter)
+            .collect()
+            .await;
+        if !consumers.is_empty()
+            && let Err(error) = context.broker.store_places(consumers).await
+        {
+            tracing::debug!(%error, "the offsets of broadcasting consumers are stored later");
+        }
+    }
+}
+
+/// Returns `None` if the consumer is silent, or if its application decides itself which offsets to keep.
+async fn with_offsets(
+    mut consumer: ForgetfulConsumer<ClientConnection>,
+    broker: &str,
+) -> Option<ForgetfulConsumer<ClientConnection>> {
+    let request = running_info_request(&consumer.group, &consumer.client.id);
+    let answer = consumer.client.connection.call(request, ANSWER_TIME).await.ok()?;
+    if fastjson::parse::<RunningProperties>(&answer.body).ok()?.properties.auto_commit.as_deref()
+        == Some("false")
+    {
+        return None;
+    }
+    for (queue, info) in fastjson::parse::<RunningQueues>(&answer.body).ok()?.mq_table {
+        if queue.broker_name == broker
+            && let Ok(offset) = info.commit_offset.try_into()
+        {
+            consumer.offsets.insert((queue.topic, queue.queue_id.cast_unsigned()), offset);
+        }
+    }
+    Some(consumer)
 }
 
 /// Returns `None` if the answer lists no queues.
@@ -119,8 +178,16 @@ mod tests {
     }
 
     #[test]
-    fn only_old_java_clients_get_time_for_their_fetched_messages() {
-        assert!(hides_its_cache("JAVA", 407));
-        assert!(!hides_its_cache("JAVA", 475) && !hides_its_cache("GO", 407));
+    fn lite_pull_consumer_proves_its_progress_only_by_starting_at_the_end() {
+        let hides = |property: &str, lowest_offset, time_ms| {
+            let body =
+                format!(r#"{{"properties":{{"{property}":"1","PROP_CONSUMER_START_TIMESTAMP":"90000"}}}}"#);
+            let answer = Command::request(response::SUCCESS, Default::default()).with_body(body);
+            may_hide_messages(&answer, &[LastPull { connection: 1, time_ms, offset: 9, lowest_offset }])
+        };
+        assert!(!hides("autoCommit", 9, 91_000));
+        assert!(hides("autoCommit", 8, 91_000));
+        assert!(hides("autoCommit", 9, 900_000), "it has only reconnected");
+        assert!(!hides("other", 8, 91_000));
     }
 }

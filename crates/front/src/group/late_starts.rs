@@ -30,8 +30,12 @@ pub(crate) struct LateStarts {
     offers: Mutex<RecentMap<u64, Option<LateStart>, STARTS_MAX>>,
     /// The ends of queues that clients were told.
     ends: Mutex<RecentMap<u64, (), STARTS_MAX>>,
-    /// The consumers that have pulled a queue.
-    readers: Mutex<RecentMap<u64, (), STARTS_MAX>>,
+    /// The connections that have asked for the start of a queue, as Java does before a `seek`.
+    seekers: Mutex<RecentMap<u64, (), STARTS_MAX>>,
+    /// The number of times that each connection has asked for the end of a queue.
+    queries: Mutex<RecentMap<u64, u32, STARTS_MAX>>,
+    /// The consumers that have pulled a queue, each with that number at the time.
+    readers: Mutex<RecentMap<u64, u32, STARTS_MAX>>,
 }
 
 impl LateStarts {
@@ -53,13 +57,29 @@ impl LateStarts {
         self.offers.lock().get(&hash_of(starter)).is_some()
     }
 
-    pub(crate) fn note_end(&self, starter: Starter<'_>, end: u64) {
-        self.ends.lock().insert(hash_of((starter.topic, starter.queue_id, end)), ());
+    pub(crate) fn note_seek(&self, starter: Starter<'_>) {
+        self.seekers.lock().insert(hash_of(starter), ());
     }
 
-    /// Returns true for a consumer's first pull if that is at an end which a client was told. Any other pull is noted.
+    pub(crate) fn has_sought(&self, starter: Starter<'_>) -> bool {
+        self.seekers.lock().get(&hash_of(starter)).is_some()
+    }
+
+    pub(crate) fn note_end(&self, starter: Starter<'_>, end: u64) {
+        self.ends.lock().insert(hash_of((starter.topic, starter.queue_id, end)), ());
+        let count = self.end_queries(starter).saturating_add(1);
+        self.queries.lock().insert(hash_of(starter), count);
+    }
+
+    pub(crate) fn end_queries(&self, starter: Starter<'_>) -> u32 {
+        self.queries.lock().get(&hash_of(starter)).copied().unwrap_or(0)
+    }
+
+    /// Returns true for a consumer's first pull if that is at an end which a client was told. Any other pull is noted. A
+    /// consumer that asks for the end again begins anew, as after it has lost its route.
     pub(crate) fn begins_at_end(&self, starter: Starter<'_>, group: &str, offset: u64) -> bool {
-        if self.readers.lock().get(&hash_of((starter, group))).is_some() {
+        let queries = self.end_queries(starter);
+        if self.readers.lock().get(&hash_of((starter, group))) >= Some(&queries) {
             return false;
         }
         let is_end = self.ends.lock().get(&hash_of((starter.topic, starter.queue_id, offset))).is_some();
@@ -69,12 +89,8 @@ impl LateStarts {
         is_end
     }
 
-    /// A consumer can keep its connection through an outage, and begin its queues anew after it.
-    pub(crate) fn forget_pulls(&self) {
-        *self.readers.lock() = RecentMap::default();
-    }
-
     pub(crate) fn note_pull(&self, starter: Starter<'_>, group: &str) {
-        self.readers.lock().insert(hash_of((starter, group)), ());
+        let queries = self.end_queries(starter);
+        self.readers.lock().insert(hash_of((starter, group)), queries);
     }
 }

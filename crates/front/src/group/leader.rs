@@ -185,7 +185,6 @@ pub(crate) async fn track_contact(context: Arc<GroupContext>) {
             wait_for_reach(&context, true).await;
         }
         *context.in_contact_since.lock() = Instant::now();
-        context.late_starts.forget_pulls();
         publish(Contact::Recent);
         wait_for_reach(&context, false).await;
     }

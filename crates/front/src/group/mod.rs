@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `body_digests` | digests of the messages that gRPC consumers have got |
-//! | `broadcasters` | the progress of broadcasting consumers in queues that are about to go |
+//! | `broadcasters` | the progress of broadcasting consumers |
 //! | `config` | settings of one broker |
 //! | `dedup`, `producer_groups` | detection of retried sends, and the producer groups at each address |
 //! | `earlier_attempts` | search for the messages that earlier attempts of a send have stored |

@@ -144,7 +144,9 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
     let offset = u64::try_from(request.offset)
         .map_err(|_| Failure::new(Code::IllegalOffset, "the offset must not be negative"))?;
     let group = call.consumer_group(name_of(&request.group), topic).await?;
-    if let CommitOutcome::Pending = call.context.broker.commit_offset(&group.name, topic, queue_id, offset)? {
+    if let CommitOutcome::Pending =
+        call.context.broker.commit_offset(call.connection_id, &group.name, topic, queue_id, offset)?
+    {
         offsets
             .request_flush()?
             .await
@@ -168,7 +170,7 @@ pub(super) async fn query_offset(call: &Call, request: &pb::QueryOffsetRequest) 
     context.replica.wait_until_visible().await;
     context.leader_term()?;
     let (first, end) = context.broker.queues().offset_bounds(topic, queue_id);
-    offset_answer(match (request.query_offset_policy(), request.timestamp) {
+    let offset = match (request.query_offset_policy(), request.timestamp) {
         (QueryOffsetPolicy::Beginning, _) => first,
         (QueryOffsetPolicy::End, _) => end,
         (QueryOffsetPolicy::Timestamp, None) => {
@@ -187,5 +189,7 @@ pub(super) async fn query_offset(call: &Call, request: &pb::QueryOffsetRequest) 
                 })
                 .await??
         }
-    })
+    };
+    context.broker.note_offset_query(call.connection_id, topic, queue_id, offset);
+    offset_answer(offset)
 }

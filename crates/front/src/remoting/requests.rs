@@ -352,7 +352,12 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
         (Topic, &[Pub, Sub, Get]),
         ordered!(offsets::max_offset, channel),
     ),
-    RequestSpec::new(GET_MIN_OFFSET, Leader, (Topic, &[Pub, Sub, Get]), immediate!(offsets::min_offset)),
+    RequestSpec::new(
+        GET_MIN_OFFSET,
+        Leader,
+        (Topic, &[Pub, Sub, Get]),
+        immediate!(offsets::min_offset, channel),
+    ),
     RequestSpec::new(
         SEARCH_OFFSET_BY_TIMESTAMP,
         Leader,

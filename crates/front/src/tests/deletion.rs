@@ -397,7 +397,7 @@ async fn queue_without_sends_is_in_use_until_each_broadcasting_consumer_has_read
     super::changes::store_topic(&f.broker.context.broker, (*read_only).clone()).await.unwrap();
     let finished = async || {
         let progress = f.broker.broadcaster_progress(std::slice::from_ref(&read_only)).await;
-        progress.into_values().collect::<Vec<_>>()
+        progress.into_values().map(|own| own == crate::BroadcastProgress::Finished).collect::<Vec<_>>()
     };
     let broker_name = &f.broker.context.config.broker_name;
     let report = async |consumer: &mut Client, cached_msg_count| {

@@ -284,9 +284,14 @@ impl Admin {
             Request::CreateTopic(creation) if fan_out.directory.addresses.len() > 1 => {
                 json!(Box::pin(operation.create_topic(creation)).await?)
             }
+            Request::ChangeTopic(ChangeTopic { topic, permission: Some(_), broker: None, .. }) => {
+                Box::pin(spread::check_permission_change(&fan_out, topic)).await?;
+                json!(operation.change().await?)
+            }
             Request::CreateGroup(new) => {
                 Box::pin(lanes::check_creation(&fan_out, new)).await?;
-                json!(operation.change().await?)
+                let request = &Box::pin(spread::group_with_existing_settings(&fan_out, new)).await.into();
+                json!(Execution { request, ..operation }.change().await?)
             }
             Request::ChangeGroup(change) => {
                 Box::pin(lanes::check_drain(&fan_out, change)).await?;

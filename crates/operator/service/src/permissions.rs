@@ -76,10 +76,14 @@ fn require_others(
         Request::ResendDeadLetters(resend) if resend.containing.is_some() => {
             require(Need::topic(&dlq_topic(&resend.group), Actions::of(Permission::READ)))
         }
-        // The destination gets the retries of the source.
+        // The destination gets the retries of the source and of its lanes.
         Request::CopyOffsets(copy) => {
             let require_reading = |group: &str| require(Need::group(group, Actions::of(Permission::READ)));
-            require_reading(&copy.group).map_or(Ok(()), |()| require_reading(&copy.source))
+            let servers = node.members().into_iter().filter_map(|member| member.server().ok());
+            let lanes = servers.flat_map(|server| server.state().groups.lanes_of(&copy.source));
+            let mut sources = lanes.map(|lane| lane.name.clone()).chain([copy.source.clone()]);
+            require_reading(&copy.group)
+                .map_or(Ok(()), |()| sources.try_for_each(|name| require_reading(&name)))
         }
         Request::CreateGroup(new) => {
             group_creation(new).map_or(Ok(()), |change| require_for_group(node, &change, require))
@@ -160,13 +164,20 @@ impl Caller {
         let named = |name: &str| parameters.get(name).and_then(|value| value.as_str());
         let require = |need: Need<'_>| principal.require(need, self.address.ip());
         require_others(node, request, require)?;
-        if matches!(request, Request::DiscardDeferred(_) | Request::CopyOffsets(_))
-            && named("topic").is_none()
-            && self.is_denied_some_topic(&[Action::Update])
-        {
+        let for_all_topics = match request {
+            Request::DiscardDeferred(_) | Request::CopyOffsets(_) if named("topic").is_none() => {
+                Some((&[Action::Update][..], "Update"))
+            }
+            // The filter also reads the dead letters that the caller may not see.
+            Request::ResendDeadLetters(resend) if resend.containing.is_some() => {
+                Some((Permission::READ, "Sub"))
+            }
+            _ => None,
+        };
+        if let Some((_, name)) = for_all_topics.filter(|(actions, _)| self.is_denied_some_topic(actions)) {
             return Err(Denial::Forbidden {
                 user: principal.name().to_owned(),
-                need: "Update on all topics".to_owned(),
+                need: format!("{name} on all topics"),
             });
         }
         let require_named_topic = |name: &str, actions| {

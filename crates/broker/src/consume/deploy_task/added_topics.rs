@@ -3,14 +3,12 @@
 //! Clients give queues of such a topic to the other consumers too, which never read them. A consumer that starts at the end and
 //! takes these queues over later would skip what has arrived during the deployment. Any other consumer chooses its own start.
 
-use raftmq_store::Boundary;
-
 use super::parts::DeployTaskParts;
 use crate::clients::{Audience, Connection};
-use crate::consume::offsets::initial_offset;
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::queue::queues::QueueLookup;
+use crate::queue::starts::{Newcomer, Start};
 
 /// The deploy task notices a new topic within this time.
 const NOTICE_MS_MAX: i64 = 2000;
@@ -29,16 +27,9 @@ pub(super) async fn begin_added_topics<C: Connection>(
             let reader = group.to_owned();
             let name = topic.name.clone();
             let start = move |queues: &QueueLookup, queue_id: u32| {
-                let by_time = queues.offset_at_time(&name, queue_id, since_ms, Boundary::Lower).unwrap_or(0);
-                queues
-                    .lane_start(&reader, &name, queue_id)
-                    .or_else(|| {
-                        initial_offset(queues.new_group_queue(&name, queue_id.cast_signed()), memory_bytes)
-                    })
-                    .or_else(|| {
-                        Some(queues.first_unseen_offset(&reader, &name, queue_id.cast_signed())?.min(by_time))
-                    })
-                    .unwrap_or(by_time)
+                let newcomer =
+                    Newcomer { group: &reader, topic: &name, subscribed_ms: Some(since_ms), memory_bytes };
+                queues.start_of(newcomer, queue_id).ok().flatten().map_or(0, Start::offset)
             };
             parts.begin_queues(leadership, group, &topic, start).await?;
         }

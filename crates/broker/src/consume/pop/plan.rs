@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use raftmq_archive::cached_only;
 use raftmq_message::RecordIter;
-use raftmq_store::Boundary;
 use raftmq_store::{LogSlice, StoreError};
 use raftmq_world::Mutation;
 use raftmq_world::hash::{HashMap, HashSet};
@@ -21,7 +20,7 @@ use super::request::{FREE_INTERRUPTIONS_MAX, Popped, PoppedBatch, Receive, Start
 use super::waiting::Subscription;
 use crate::clients::locks::QueueLockManager;
 use crate::consume::deploy::{DeliveryControl, MessageClassifier, ReadPolicy, Reading, Verdict};
-use crate::consume::offsets::{PendingOffsets, initial_offset};
+use crate::consume::offsets::PendingOffsets;
 use crate::consume::pull::{ColdRead, PullStatus, QueueSearch, Reach, ScanResult, find, readable_topic};
 use crate::error::{ChildError, Error, LimitReached};
 use crate::limits::{
@@ -34,6 +33,7 @@ use crate::queue::kind::QueueKind;
 use crate::queue::queues::QueueLookup;
 use crate::queue::retry_queues::{GroupTopic, retry_queue_count};
 use crate::queue::sources::Obstacle;
+use crate::queue::starts::{Newcomer, Start};
 use crate::replica::Replica;
 use crate::state::{
     DeferredCommand, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
@@ -553,24 +553,21 @@ impl<'a> SubscriptionPlan<'a> {
         // A simple consumer asks its topics and broker groups in turn, so its first receive here can come minutes after its start.
         let age = self.sources.delivery_control.subscriptions.subscription_age(self.group, &topic.name);
         let subscribed_ms = age.map(|age| replica.group().clock().now_ms() - age.as_millis() as i64);
-        let near_end = |queue_id: u32| {
-            let (min, max) = queues.offset_bounds(&topic.name, queue_id);
-            let since =
-                subscribed_ms.map(|ms| queues.offset_at_time(&topic.name, queue_id, ms, Boundary::Lower));
-            let unseen = queues.first_unseen_offset(self.group, &topic.name, queue_id.cast_signed());
-            Ok::<_, Error>(
-                since.transpose()?.into_iter().chain(unseen).fold(max.saturating_sub(1), u64::min).max(min),
-            )
-        };
         let first_offset = |queue_id: u32| {
+            let (first, end) = queues.offset_bounds(&topic.name, queue_id);
+            let last = end.saturating_sub(1).max(first);
             let offset = match start {
                 StartAt::Last { memory_bytes } if is_topic_new => {
-                    let queue = queues.new_group_queue(&topic.name, queue_id.cast_signed());
-                    initial_offset(queue, memory_bytes).map_or_else(|| near_end(queue_id), Ok)?
+                    let newcomer =
+                        Newcomer { group: self.group, topic: &topic.name, subscribed_ms, memory_bytes };
+                    match queues.start_of(newcomer, queue_id)? {
+                        Some(Start::Fixed(offset)) => offset,
+                        Some(Start::AtLatest(offset)) => offset.min(last),
+                        None => last,
+                    }
                 }
-                _ => queues.offset_bounds(&topic.name, queue_id).0,
+                _ => queues.lane_start(self.group, &topic.name, queue_id).unwrap_or(first),
             };
-            let offset = queues.lane_start(self.group, &topic.name, queue_id).unwrap_or(offset);
             Ok(OffsetCommit { group: self.group.to_owned(), topic: topic.name.clone(), queue_id, offset })
         };
         let commits = new.into_iter().map(first_offset).collect::<Result<Vec<_>, Error>>()?;

@@ -16,7 +16,7 @@ pub(super) const FREE_INTERRUPTIONS_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug)]
 pub enum StartAt {
     First,
-    /// The last message, or the first one if [`initial_offset`](crate::consume::offsets::initial_offset) says so.
+    /// The last message, or an earlier [start](crate::queue::starts).
     Last {
         memory_bytes: u64,
     },

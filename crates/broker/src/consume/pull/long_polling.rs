@@ -41,6 +41,7 @@ use crate::limits::{
     PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_PAUSE_MAX,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
+use crate::queue::lost_offsets::RestoredQueue;
 use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
 use crate::queue::stale_offsets::GroupPlace;
@@ -418,6 +419,8 @@ impl PullService {
         let place = self.place_of(valid_pull);
         let GroupPlace { group, topic, queue_id, .. } = place;
         let offset = self.restart_of(valid_pull).unwrap_or_else(|| place.offset_to_commit(offset));
+        let offset =
+            self.restored_queue(valid_pull).map_or(offset, |queue| queue.offset_to_commit(group, offset));
         // An ended lane gets no new offsets, which would count as a lag for good.
         if valid_pull.group.is_ended_lane() && self.offsets.get(group, topic, queue_id).is_none() {
             return Ok(());
@@ -445,6 +448,19 @@ impl PullService {
     /// Returns the offset at which a pull has to go on if its own offset is from a deleted queue.
     fn restart_of(&self, valid_pull: &ValidPull) -> Option<u64> {
         self.place_of(valid_pull).restart_of_pull(valid_pull.offset.try_into().ok()?)
+    }
+
+    fn restored_queue<'a>(&'a self, pull: &'a ValidPull) -> Option<RestoredQueue<'a>> {
+        RestoredQueue::of(&self.validator.replica, pull.connection, &pull.topic.name, pull.queue_id)
+    }
+
+    fn restart_after_restore(&self, pull: &ValidPull, reader: ReadRole) -> Option<u64> {
+        let queue = self.restored_queue(pull)?;
+        let group = &pull.group.name;
+        let subscriptions = &self.validator.delivery_control.subscriptions;
+        let broadcaster =
+            pull.is_broadcast.then(|| subscriptions.client_id(group, pull.connection)).flatten();
+        queue.restart_of_pull(group, broadcaster.as_deref(), pull.offset.try_into().ok()?, reader)
     }
 
     fn restart_of_broadcaster(
@@ -481,7 +497,8 @@ impl PullService {
         };
         let offset = offset
             .or_else(|| self.restart_of(valid_pull))
-            .or_else(|| self.restart_of_broadcaster(connection, valid_pull, reader))?;
+            .or_else(|| self.restart_of_broadcaster(connection, valid_pull, reader))
+            .or_else(|| self.restart_after_restore(valid_pull, reader))?;
         let stored = QueueReader::new(replica, &topic.name, *queue_id).unexpired();
         Some(ScanResult::empty(
             PullStatus::OffsetReset,

@@ -20,6 +20,7 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
+use crate::queue::lost_offsets::RestoredQueue;
 use crate::replica::{ReadRole, Replica};
 use crate::state::{NEVER, SubscriptionGroup, Topic, perm};
 
@@ -205,13 +206,15 @@ impl PullValidator {
                 }
             })?;
         let (reader, read) = self.replica.counted_names(&group.name, pull.topic, kind);
+        let is_broadcast = audience.as_ref().is_some_and(Audience::is_broadcasting);
         self.traffic.record_pull(
             reader,
             read,
             queue_id,
             pull.connection,
             pull.offset,
-            queue_id < topic.sent_queues(),
+            // A pull with its own filter can come before the heartbeat of a broadcasting consumer.
+            is_broadcast || version.is_none() || queue_id >= topic.sent_queues(),
         );
         let max_bytes =
             pull.max_bytes.and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes > 0);
@@ -220,7 +223,7 @@ impl PullValidator {
         Ok(ValidPull {
             read_policy: self.read_policy_of(reading, audience.as_ref(), pull.repeats_below),
             repeats_below: pull.repeats_below,
-            is_broadcast: audience.as_ref().is_some_and(Audience::is_broadcasting),
+            is_broadcast,
             group,
             topic,
             queue_id,
@@ -355,11 +358,15 @@ impl PullValidator {
     }
 
     /// The leader serves the queues that take no more sends, because it has to know who is still reading them. It also
-    /// serves the consumer groups whose deliveries it has to count.
-    fn suggested_reader(&self, ValidPull { group, topic, queue_id, .. }: &ValidPull) -> u64 {
+    /// serves the consumer groups whose deliveries it has to count, or whose offsets it has to check.
+    fn suggested_reader(&self, ValidPull { group, topic, queue_id, connection, .. }: &ValidPull) -> u64 {
         let is_counted = || group.rate_limit().is_some() || group.draining().next().is_some();
+        let is_checked = || {
+            RestoredQueue::of(&self.replica, *connection, &topic.name, *queue_id)
+                .is_some_and(|queue| queue.is_fresh)
+        };
         match self.replica.preferred_broker_id(group) {
-            follower @ 1.. if *queue_id < topic.sent_queues() && !is_counted() => follower,
+            follower @ 1.. if *queue_id < topic.sent_queues() && !is_counted() && !is_checked() => follower,
             _ => 0,
         }
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use raftmq_message::id::OffsetMessageId;
 use raftmq_message::properties::{self, names};
-use raftmq_message::topic::{dlq_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, is_dead_letter_queue, retry_topic};
 use raftmq_message::{RecordParts, RecordView};
 
 use super::dead_letter::existing_group;
@@ -41,6 +41,8 @@ pub struct SendBack<'a> {
     pub delay_level: i32,
     /// Limit on redeliveries, if the consumer sets one.
     pub max_reconsume_times: Option<i32>,
+    /// True if the client finds its listener by the topic that a retry names.
+    pub needs_subscribed_topic: bool,
 }
 
 /// Checks the request and appends the record for the retry or dead letter topic. Writes nothing on an error.
@@ -112,7 +114,10 @@ fn retry_redirect(
         0 => FIRST_RETRY_LEVEL.saturating_add(record.reconsume_times()),
         level => level,
     };
-    let list = properties_with_origin(record, &[]);
+    let mut list = properties_with_origin(record, &[]);
+    if send_back.needs_subscribed_topic && is_dead_letter_queue(record.topic()) {
+        list = properties::set(&list, names::RETRY_TOPIC, record.topic());
+    }
     redirect::redirect_to_delay_level(&list, level, &retry_topic(group), queue_id, settings.delay_levels)
 }
 

@@ -50,6 +50,7 @@ pub(crate) async fn query_consumer_offset(
         if header.queue_id == 0 && context.replica.is_light_queue(topic) && context.leader_term().is_ok() {
             context.broker.offsets().apply_reset(NO_CONNECTION, group, topic, 0, committed.cast_signed());
         }
+        context.broker.note_offset_query(connection, topic, header.queue_id.cast_unsigned(), committed);
         return offset_reply(committed);
     }
     let mut first = None;
@@ -118,7 +119,7 @@ pub(crate) fn update_consumer_offset(
     let commit_outcome =
         match context.broker.is_commit_from_before_reset(channel.id, group, topic, queue_id, committed) {
             true => CommitOutcome::Ignored,
-            false => context.broker.commit_offset(group, topic, queue_id, committed)?,
+            false => context.broker.commit_offset(channel.id, group, topic, queue_id, committed)?,
         };
     let outcome = match commit_outcome {
         // The commit is ignored because an operator has reset the offset. As in RocketMQ, the client still gets SUCCESS, with an
@@ -175,8 +176,9 @@ pub(crate) async fn max_offset(
 }
 
 /// Handles request 31: returns the offset of a queue's first message.
-pub(crate) fn min_offset(context: &GroupContext, command: &Command) -> HandlerResult {
+pub(crate) fn min_offset(context: &GroupContext, channel: &Channel, command: &Command) -> HandlerResult {
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
+    context.late_starts.note_seek(Starter { connection: channel.id, topic: &topic, queue_id });
     offset_reply(queue_bounds(context, &topic, queue_id).0)
 }
 

@@ -11,6 +11,7 @@ use raftmq_broker::consume::pull::{
 use raftmq_broker::queue::denied_topics::DeniedTopics;
 use raftmq_broker::state::SubscriptionGroup;
 use raftmq_remoting::codes::response;
+use raftmq_remoting::command::language;
 use raftmq_remoting::encode::write_pull_response_header;
 use raftmq_remoting::header::{PullHeader, PullResponse, pull_flag};
 use raftmq_remoting::{Command, Serialization};
@@ -113,7 +114,14 @@ pub(crate) async fn serve_pull(
             }
         }
     };
-    let reply_to = ReplyTarget { opaque: command.opaque, serialization: command.serialization, is_old_cpp };
+    let uses_store_host =
+        is_old_cpp || command.language == language::GO && context.broker.locks().has_locks(&group.name);
+    let reply_to = ReplyTarget {
+        opaque: command.opaque,
+        serialization: command.serialization,
+        is_old_cpp,
+        uses_store_host,
+    };
     let waiter = || -> Box<dyn PullResponder> {
         Box::new(PullWaiter {
             context: Arc::downgrade(context),
@@ -241,6 +249,8 @@ struct ReplyTarget {
     serialization: Serialization,
     /// Such a client is never sent to a follower, because the leader believes its commits only after its pulls.
     is_old_cpp: bool,
+    /// True if the client hands a failed message back to its store host, which may be down.
+    uses_store_host: bool,
 }
 
 impl ReplyTarget {
@@ -266,7 +276,7 @@ impl ReplyTarget {
             result.next_offset = result.requested_offset;
             result.records.clear();
         }
-        if self.is_old_cpp {
+        if self.uses_store_host {
             name_store_host(
                 &mut result.records,
                 channel.forwarding_host().unwrap_or(context.config.store_host),
@@ -286,7 +296,7 @@ impl ReplyTarget {
 
     /// Appends the answer's header and records. `len` is the total size of the records.
     fn write(self, channel: &Channel, code: i32, remark: &str, result: &PullResult, len: usize) {
-        let Self { opaque, serialization, is_old_cpp } = self;
+        let Self { opaque, serialization, is_old_cpp, .. } = self;
         let fields = PullResponse {
             suggest_which_broker_id: if is_old_cpp { 0 } else { result.suggested_reader as i64 },
             next_begin_offset: result.next_offset,

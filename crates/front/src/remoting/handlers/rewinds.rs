@@ -47,7 +47,7 @@ impl<'a> DoubtedPosition<'a> {
             Belief::Believed => return None,
             Belief::UndoneTo(offset) if context.is_leader() => {
                 stored = Some(offset);
-                if let Err(error) = broker.commit_offset(group, topic, queue_id, offset) {
+                if let Err(error) = broker.commit_offset(channel.id, group, topic, queue_id, offset) {
                     tracing::debug!(group, topic, %error, "the last commits of an old C++ consumer cannot be undone");
                 }
             }

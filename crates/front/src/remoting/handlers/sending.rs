@@ -10,6 +10,7 @@ use raftmq_broker::produce::send::{
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
 use raftmq_remoting::Command;
+use raftmq_remoting::command::language;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
 
 use crate::group::group_context::GroupContext;
@@ -87,6 +88,7 @@ pub(crate) fn convert_send_back<'a>(command: &Command, header: &'a SendBackHeade
         group: &header.group,
         offset: header.offset,
         delay_level: header.delay_level,
+        needs_subscribed_topic: command.language == language::GO,
         max_reconsume_times: header.max_reconsume_times.filter(|_| has_max_reconsume_times),
     }
 }

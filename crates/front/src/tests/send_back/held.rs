@@ -409,7 +409,30 @@ async fn old_cpp_consumer_gets_a_start_to_go_back_to_and_the_member_from_which_i
         assert_eq!(store_hosts(member, 63).await, [broker.context.config.store_host; 2]);
     }
     assert_eq!(context.broker.offsets().get(CONSUMER_GROUP, "T", 0), Some(0));
+
+    let mut orderly = cluster.client(at).await;
+    orderly.call_ok(groups::lock(request::LOCK_BATCH_MQ, "c")).await;
+    let answer = orderly.call_ok(from_go(pull("T", 0, 0, "*"))).await;
+    assert_eq!(
+        RecordIter::new(&answer.body).next().unwrap().unwrap().store_host(),
+        context.config.store_host
+    );
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_dead_letter_names_the_topic_to_which_a_go_consumer_has_subscribed() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    let offset = f.send_compressed(&mut client).await;
+    client.call_ok(send_back(offset, -1)).await;
+    let request = send_back(f.wait_for_records("%DLQ%G", 0, 1).await.view().physical_offset(), 18);
+    for (count, request, expected) in [(1, request.clone(), "T"), (2, from_go(request), "%DLQ%G")] {
+        client.call_ok(request).await;
+        let retry = f.wait_for_records("SCHEDULE_TOPIC_XXXX", 17, count).await;
+        assert_eq!(retry.property("RETRY_TOPIC").as_deref(), Some(expected));
+    }
+    f.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -429,7 +452,7 @@ async fn old_cpp_consumer_goes_back_when_a_second_connection_for_its_send_backs_
         second.call_ok(request.clone()).await;
         // On a stalled machine, the commit above is too old to be undone.
         if leader.context.process.uptime_ms() > began_ms + 4000 {
-            leader.context.broker.commit_offset(CONSUMER_GROUP, "T", 0, 0).unwrap();
+            leader.context.broker.commit_offset(0, CONSUMER_GROUP, "T", 0, 0).unwrap();
         }
         assert_eq!(pull_and_commit(&mut pulling, 63, 1).await, (response::PULL_RETRY_IMMEDIATELY, 0));
         assert_eq!(pull_and_commit(&mut pulling, 63, 0).await, (response::PULL_RETRY_IMMEDIATELY, 1));

@@ -1,8 +1,12 @@
-//! Spreads a topic: creates it on further broker groups, with the settings that it has on the others.
+//! Spreads a topic or a consumer group: creates it on further broker groups, with the settings that it has on the others.
 
 use std::collections::BTreeMap;
 
-use raftmq_api::{CreateTopic, GetTopic, Problem, Topic, TopicConfig};
+use futures_util::future::join_all;
+use raftmq_api::{
+    CreateGroup, CreateTopic, GetGroup, GetTopic, Group, Problem, ProblemKind, Topic, TopicConfig, tr,
+};
+use raftmq_broker::state::delivery_attributes::PAUSED;
 use raftmq_cluster::Shapes;
 use raftmq_cluster::call::{AddedQueues, Call, TopicShape};
 use raftmq_cluster::fan_out::FanOut;
@@ -18,6 +22,26 @@ pub(super) async fn with_existing_settings(
     let parts = fan_out.execute::<Topic>(None, query).await.ok()?;
     let mut configs = parts.into_iter().flat_map(|(_, topic)| topic.configs);
     configs.find(|config| !config.is_light_queue).map(|existing| inherit(creation, &existing))
+}
+
+/// Returns the creation with the order and the pause that the consumer group has where it exists already.
+pub(super) async fn group_with_existing_settings(
+    fan_out: &FanOut<'_>,
+    creation: &CreateGroup,
+) -> CreateGroup {
+    let query = Call::of(GetGroup { group: creation.group.clone() });
+    let brokers = fan_out.directory.addresses.keys().filter(|_| creation.broker.is_none());
+    let answers =
+        join_all(brokers.map(|broker| fan_out.brokers.call::<Group>(&fan_out.directory, broker, &query)))
+            .await;
+    let mut new = creation.clone();
+    if let Some(existing) = answers.into_iter().flatten().next() {
+        new.orderly = new.orderly.or(existing.orderly.then_some(true));
+        if existing.summary.is_paused && !new.attributes.iter().any(|text| text.starts_with(PAUSED)) {
+            new.attributes.push(format!("{PAUSED}=true"));
+        }
+    }
+    new
 }
 
 /// Lets the readers of a topic begin it on the broker groups that have just got it. Their lag would otherwise leave these out.
@@ -37,6 +61,17 @@ pub(super) async fn add_readers(
         fan_out.execute::<Value>(Some(broker), call).await?;
     }
     Ok(())
+}
+
+/// A spread and a retirement open and close a topic's queues behind barriers. A permission for all broker groups would bypass these.
+pub(super) async fn check_permission_change(fan_out: &FanOut<'_>, topic: &str) -> Result<(), Problem> {
+    let Some(layout) = fan_out.brokers.node.layout() else { return Ok(()) };
+    let mut is_moving = layout.is_spreading(topic);
+    if let Some(broker) = layout.retiring_group() {
+        let query = Call::of(GetTopic { topic: topic.to_owned() });
+        is_moving = fan_out.brokers.execute(&fan_out.directory, broker, &query).await.is_ok();
+    }
+    if is_moving { Err(ProblemKind::Refused.with(tr!("answer-topic-moving", topic))) } else { Ok(()) }
 }
 
 /// The permission is not inherited, because the existing part may be read-only while it is drained.

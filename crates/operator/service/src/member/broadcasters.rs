@@ -9,7 +9,7 @@ use raftmq_api::text::{counted, quoted};
 use raftmq_api::tr;
 use raftmq_broker::state::{BroadcasterKey, Topic};
 use raftmq_cluster::call::Laggard;
-use raftmq_front::BroadcasterName;
+use raftmq_front::{BroadcastProgress, BroadcasterName};
 
 use super::local::{LocalMember, problem_of};
 
@@ -25,11 +25,16 @@ impl LocalMember {
         let running = self.server.broadcaster_progress(topics).await;
         // A consumer that is found lagging may stop a moment later.
         self.broker().remember_broadcasters().await.map_err(problem_of)?;
-        if let Some((name, _)) = running.iter().find(|(_, has_finished)| !**has_finished) {
-            return Ok(Some(Laggard::Broadcaster {
-                group: name.group.clone(),
-                client_id: name.client_id.to_string(),
-            }));
+        if let Some((name, progress)) = running.iter().min_by_key(|(_, progress)| **progress) {
+            let group = name.group.clone();
+            let client_id = name.client_id.to_string();
+            match progress {
+                BroadcastProgress::Behind => return Ok(Some(Laggard::Broadcaster { group, client_id })),
+                BroadcastProgress::Unproven => {
+                    return Ok(Some(Laggard::UnprovenBroadcaster { group, client_id }));
+                }
+                BroadcastProgress::Finished => {}
+            }
         }
         // Clients send their heartbeats as often as they renew their routes.
         if leadership.age() < Duration::from_secs(self.node.record.drain_seconds) {

@@ -248,7 +248,10 @@ impl LocalMember {
         offsets: Range<u64>,
     ) -> Result<(Vec<HandoverItem>, u64), Problem> {
         let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
-        let first = offsets.start.max(self.broker().queues().offset_bounds(topic, queue_id).0);
+        // The base group has taken over the dead letters that an ended lane has passed.
+        let has_ended = self.state().groups.get(group).is_some_and(|group| group.is_ended_lane());
+        let taken = self.state().offsets.get(group, topic, queue_id).filter(|_| has_ended).unwrap_or(0);
+        let first = offsets.start.max(taken).max(queue.unexpired().start);
         let mut items = Vec::new();
         let mut bytes = 0;
         for (examined, offset) in (first..offsets.end).enumerate() {

@@ -160,8 +160,8 @@ impl MemberPort for LocalMember {
         Box::pin(Self::release_readers(self, barrier, readers))
     }
 
-    fn await_readers(&self, others: OtherReaders) -> Outcome<'_, ()> {
-        Box::pin(async move { self.broker().await_readers(&others).await.map_err(problem_of) })
+    fn await_readers(&self, others: Vec<OtherReaders>) -> Outcome<'_, ()> {
+        Box::pin(async move { self.broker().await_readers(others).await.map_err(problem_of) })
     }
 
     fn end_handover(&self) -> Outcome<'_, ()> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_api::Problem;
-use raftmq_broker::metadata::{Definition, PermissionChange, TopicChange};
+use raftmq_broker::metadata::{Definition, GroupChange, PermissionChange, TopicChange};
 use raftmq_broker::state::{Barrier, BroadcasterKey, Reshaping, RoutePhase, Spread, Stage, Topic, perm};
 use raftmq_cluster::call::{AddedQueues, Laggard, PhaseQuery, TopicShape};
 use tokio::time::sleep;
@@ -84,12 +84,30 @@ impl LocalMember {
         self.broker().adopt_broadcasters(keys.collect()).await.map_err(problem_of)?;
         let new =
             Topic { read_queues: queues, write_queues: queues, perm: topic.perm & !perm::WRITE, ..topic };
+        if !self.state().topics.has(&name) {
+            self.keep_orderly(&definitions).await?;
+        }
         self.inherit([vec![Definition::Topic(new)], definitions].concat()).await?;
         let read_queues = self.existing_topic(&name)?.read_queues.max(queues).cast_signed();
         // This also registers a topic that was just inherited.
         let change = TopicChange { name, read_queues: Some(read_queues), ..TopicChange::default() };
         self.server.change_topic(&change).await.map_err(problem_of)?;
         self.broker().begin_topic(&change.name, &readers).await.map_err(problem_of)
+    }
+
+    /// Makes the readers of a new topic orderly, if they are so where the topic comes from.
+    async fn keep_orderly(&self, definitions: &[Definition]) -> Result<(), Problem> {
+        for definition in definitions {
+            if let Definition::Group(other) = definition
+                && other.consume_message_orderly
+                && self.state().groups.get(&other.name).is_some_and(|own| !own.consume_message_orderly)
+            {
+                let change =
+                    GroupChange { consume_message_orderly: Some(true), ..GroupChange::new(&other.name) };
+                self.broker().consumer_groups().change_group(&change).await.map_err(problem_of)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn prepare_barriers(&self, reshapings: Vec<Reshaping>) -> Result<(), Problem> {

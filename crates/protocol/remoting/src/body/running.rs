@@ -64,6 +64,10 @@ pub struct RunningProperties {
 pub struct RunningSettings {
     /// Only a push consumer has it, and -1 stands for the default.
     pub max_reconsume_times: Option<String>,
+    /// Only a lite pull consumer has it.
+    pub auto_commit: Option<String>,
+    #[serde(rename = "PROP_CONSUMER_START_TIMESTAMP")]
+    pub started_ms: Option<String>,
 }
 
 /// The part of an answer to request 307 that contains the consumer's queues.

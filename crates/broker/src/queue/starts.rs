@@ -1,0 +1,201 @@
+//! Decides where a reader starts in a queue in which it has no offset. Pulls, pops and the deploy task share this rule.
+
+use raftmq_store::Boundary;
+
+use super::queues::QueueLookup;
+use crate::error::Error;
+use crate::state::{OffsetCommit, ReaderKey};
+
+#[derive(Clone, Copy, Debug)]
+pub enum Start {
+    /// Every consumer starts here.
+    Fixed(u64),
+    /// The consumer group is owed the messages from here on, and a consumer may also want earlier ones.
+    AtLatest(u64),
+}
+
+impl Start {
+    pub fn offset(self) -> u64 {
+        let (Self::Fixed(offset) | Self::AtLatest(offset)) = self;
+        offset
+    }
+}
+
+/// A consumer group that begins a topic.
+#[derive(Clone, Copy, Debug)]
+pub struct Newcomer<'a> {
+    pub group: &'a str,
+    pub topic: &'a str,
+    /// The time since which it is known to want the topic.
+    pub subscribed_ms: Option<i64>,
+    /// The size of the machine's memory.
+    pub memory_bytes: u64,
+}
+
+impl QueueLookup {
+    /// Returns `None` if the consumer is free to choose. May block on the disk.
+    ///
+    /// # Errors
+    /// The queue could not be read.
+    pub fn start_of(&self, newcomer: Newcomer<'_>, queue_id: u32) -> Result<Option<Start>, Error> {
+        let Newcomer { group, topic, subscribed_ms, memory_bytes } = newcomer;
+        let id = queue_id.cast_signed();
+        let recent = || initial_offset(self.new_group_queue(topic, id), memory_bytes);
+        if let Some(offset) = self.lane_start(group, topic, queue_id).or_else(recent) {
+            return Ok(Some(Start::Fixed(offset)));
+        }
+        let subscribed = subscribed_ms.map(|ms| self.offset_at_time(topic, queue_id, ms, Boundary::Lower));
+        let unseen =
+            self.first_unseen_offset(group, topic, id).or_else(|| self.unreported_offset(topic, queue_id));
+        let first = self.offset_bounds(topic, queue_id).0;
+        let owed = subscribed.transpose()?.into_iter().chain(unseen).min();
+        Ok(owed.map(|owed| if owed <= first { Start::Fixed(first) } else { Start::AtLatest(owed) }))
+    }
+
+    /// Returns the start of any reader that may have begun a topic on a broker group whose readers are not known. May block on
+    /// the disk.
+    pub fn unreported_offset(&self, topic: &str, queue_id: u32) -> Option<u64> {
+        Some(self.offset_since(topic, queue_id, self.replica.state().awaited_readers.unknown_since()?))
+    }
+
+    /// A queue that cannot be searched is owed whole.
+    fn offset_since(&self, topic: &str, queue_id: u32, physical_offset: u64) -> u64 {
+        let queue = self.reader(topic, queue_id);
+        queue.offset_from(physical_offset).unwrap_or_else(|_| queue.unexpired().start)
+    }
+
+    /// Returns the facts about a queue that determine where a consumer group without a committed offset starts. The queue
+    /// may be empty.
+    fn new_group_queue(&self, topic: &str, queue_id: i32) -> Option<NewGroupQueue> {
+        let queue_id = self.existing_queue_id(topic, queue_id)?;
+        let end = self.store().dispatched_physical_offset();
+        let queue = self.reader(topic, queue_id);
+        let offsets = queue.unexpired();
+        let first = match (self.store().queue(topic, queue_id), queue.archived()) {
+            // A new group begins where it would without an archive.
+            (_, Some((archived, _))) => archived.first_segment(),
+            (Some(local), None) => local.get(0).map(|unit| unit.physical_offset),
+            (None, None) => queue.child().and_then(|child| {
+                let in_log = child.local().units(0..1, false).ok()?.pop();
+                in_log.map(|unit| unit.physical_offset).or_else(|| child.first_archived_segment())
+            }),
+        };
+        Some(NewGroupQueue {
+            min_offset: offsets.start,
+            max_offset: offsets.end,
+            bytes_behind: first.map_or(u64::MAX, |first| end.saturating_sub(first)),
+        })
+    }
+
+    /// Returns the offset at which a lane starts in a queue, whatever its consumers ask for. It is `None` for any other
+    /// consumer group, and for the queues that lanes do not share. May block on the disk.
+    pub fn lane_start(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        let state = self.replica.state();
+        let is_lane = state.groups.is_lane(group);
+        let queue = self.reader(topic, queue_id);
+        if !is_lane || !state.topics.has(topic) || queue.kind().is_retries() {
+            return None;
+        }
+        let start = state.lanes.lane_set_of(group).and_then(|lane_set| lane_set.start_of(group));
+        let stored = queue.unexpired();
+        Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
+    }
+
+    /// Returns the offset of the first message that a queue has got since a reader began its topic on another broker group. May
+    /// block on the disk.
+    pub fn awaited_offset(&self, reader: ReaderKey<'_>, queue_id: u32) -> Option<u64> {
+        Some(self.offset_since(reader.topic, queue_id, self.replica.state().awaited_readers.since(reader)?))
+    }
+
+    /// Returns the [start](Self::awaited_offset) in each queue in which a consumer group is awaited. May block on the disk.
+    pub fn awaited_starts(&self, group: &str) -> Vec<OffsetCommit> {
+        let state = self.replica.state();
+        let mut starts = Vec::new();
+        for topic in &state.awaited_readers.topics_of(group) {
+            let queues = 0..state.topics.get(topic).map_or(0, |topic| topic.read_queues);
+            for queue_id in queues.filter(|id| state.offsets.get(group, topic, *id).is_none()) {
+                let offset = self.awaited_offset(ReaderKey { group, topic, broadcaster: None }, queue_id);
+                starts.extend(offset.map(|offset| OffsetCommit {
+                    group: group.to_owned(),
+                    topic: topic.clone(),
+                    queue_id,
+                    offset,
+                }));
+            }
+        }
+        starts
+    }
+
+    /// Returns the offset at which a consumer group should start in a queue for which it has no committed offset. Returns `None`
+    /// unless the group has committed an offset for another queue of the topic, here or on another broker group.
+    ///
+    /// This case arises if the group was offline when the queue was added or got its first messages. The group's offsets in the
+    /// other queues show how far into the commit log it had read: to its last consumed message or its first unconsumed one,
+    /// whichever comes first. It starts with this queue's first message after that point.
+    fn first_unseen_offset(&self, group: &str, topic: &str, queue_id: i32) -> Option<u64> {
+        let queue_id = self.existing_queue_id(topic, queue_id)?;
+        if let Some(offset) = self.awaited_offset(ReaderKey { group, topic, broadcaster: None }, queue_id) {
+            return Some(offset);
+        }
+        let mut commits = self.replica.state().offsets.of_group(group);
+        commits.retain(|commit| commit.topic == topic);
+        if commits.is_empty() {
+            return None;
+        }
+        let mut consumed = 0;
+        let mut unconsumed = u64::MAX;
+        for OffsetCommit { queue_id, offset, .. } in commits {
+            let queue = self.reader(topic, queue_id);
+            let last = offset.checked_sub(1).and_then(|last| queue.unit_at(last).ok()?);
+            consumed = consumed.max(last.map_or(0, |unit| unit.physical_offset + 1));
+            // If a queue cannot be read, none of its messages count as seen, so that no message is skipped.
+            let next = queue.units_from(offset, 1).map(|(_, mut units)| units.pop());
+            unconsumed =
+                unconsumed.min(next.map_or(0, |unit| unit.map_or(u64::MAX, |next| next.physical_offset)));
+        }
+        Some(self.offset_since(topic, queue_id, consumed.min(unconsumed)))
+    }
+}
+
+/// The facts about a queue that `initial_offset` needs to decide where a consumer group without a committed offset starts.
+#[derive(Clone, Copy, Debug)]
+struct NewGroupQueue {
+    min_offset: u64,
+    max_offset: u64,
+    /// The size of the log from the queue's first message to the end, in bytes.
+    bytes_behind: u64,
+}
+
+/// Returns the offset at which a group without a committed offset starts, by the rule of RocketMQ 4.9. `memory_bytes` is the size
+/// of the machine's RAM.
+///
+/// The result is 0 if the queue's message at offset 0 still exists and is probably in the page cache. It is also 0 if the queue
+/// has never had a message, because a client that starts at the end would skip the messages that arrive before it asks for the
+/// end offset. Otherwise the result is `None`, and the client's `consumeFromWhere` setting decides.
+fn initial_offset(queue: Option<NewGroupQueue>, memory_bytes: u64) -> Option<u64> {
+    /// RocketMQ assumes that the tail of the log is cached in this percentage of the RAM.
+    const LOG_PERCENT: u64 = 40;
+    let queue = queue?;
+    let is_recent = queue.bytes_behind <= memory_bytes / 100 * LOG_PERCENT;
+    (queue.max_offset == 0 || queue.min_offset == 0 && is_recent).then_some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_group_starts_at_first_message_of_recent_queue_only() {
+        let queue =
+            |min_offset, max_offset, bytes_behind| NewGroupQueue { min_offset, max_offset, bytes_behind };
+        assert_eq!(initial_offset(Some(queue(0, 5, 400)), 1000), Some(0));
+        assert_eq!(initial_offset(Some(queue(0, 5, 401)), 1000), None);
+        assert_eq!(
+            initial_offset(Some(queue(0, 0, u64::MAX)), 1000),
+            Some(0),
+            "the group starts with the first message"
+        );
+        assert_eq!(initial_offset(Some(queue(1, 5, 0)), 1000), None);
+        assert_eq!(initial_offset(None, 1000), None);
+    }
+}
