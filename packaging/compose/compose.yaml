@@ -8,7 +8,7 @@
 name: raftmq
 
 x-node: &node
-  image: ${RAFTMQ_IMAGE:-localhost/raftmq:0.4.0}
+  image: ${RAFTMQ_IMAGE:-localhost/raftmq:0.5.0}
   command: [supervise, --, --found]
   restart: unless-stopped
   # A stopping node serves its clients for up to 40 s.

@@ -57,7 +57,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: raftmq
-          image: localhost/raftmq:0.4.0
+          image: localhost/raftmq:0.5.0
           imagePullPolicy: IfNotPresent
           # The supervisor restarts a broker at once and keeps its connections; Kubernetes would take seconds.
           args:

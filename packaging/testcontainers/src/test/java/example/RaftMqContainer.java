@@ -18,7 +18,7 @@ public class RaftMqContainer extends GenericContainer<RaftMqContainer> {
     private static final int HTTP_PORT = 8081;
 
     public RaftMqContainer() {
-        super(System.getProperty("raftmq.image", "localhost/raftmq:0.4.0"));
+        super(System.getProperty("raftmq.image", "localhost/raftmq:0.5.0"));
         withCommand("dev");
         withExposedPorts(NAME_SERVER_PORT, CLIENT_PORT, HTTP_PORT);
         // The ports open before the topics exist.
