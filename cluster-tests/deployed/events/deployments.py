@@ -154,7 +154,12 @@ class Drain(Deployment):
         def drains() -> dict[str, bool]:
             return {one["consumer"]: one["is_done"] for one in operator.get(f"/groups/{group}")["drains"]}
 
+        def client_ids() -> list[str]:
+            return [client["id"] for client in operator.get(f"/groups/{group}")["clients"]]
+
         old = application.billers[0]
+        # A gRPC client backs off during an outage, and may not have returned yet.
+        wait_until(lambda: old.client_id in client_ids(), f"{old.instance.name} is connected")
         operator.command("group", "change", group, "--drain", old.client_id)
         wait_until(lambda: drains().get(old.client_id), f"{old.instance.name} is drained")
         old.instance.drained_ms = now_ms()

@@ -83,6 +83,11 @@ impl Client {
     }
 }
 
+fn is_drained(mut client: Client) -> bool {
+    String::from_utf8_lossy(&client.call(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG, "", "").body)
+        .contains("pod-0")
+}
+
 fn bodies(answer: &Frame) -> Vec<String> {
     RecordIter::new(&answer.body)
         .map(|record| String::from_utf8(record.unwrap().body().to_vec()).unwrap())
@@ -402,10 +407,6 @@ fn missed_drain_spares_the_next_consumer_with_the_same_id() {
     old.join("ledger", "pod-0", "CLUSTERING");
     cluster.kill(4);
     cluster.run(1, "group change ledger --drain pod-0");
-    let is_drained = |mut client: Client| {
-        String::from_utf8_lossy(&client.call(request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG, "", "").body)
-            .contains("pod-0")
-    };
     assert!(is_drained(Client::of_a(&cluster)));
     // A change counts as missed only after some seconds.
     std::thread::sleep(std::time::Duration::from_secs(3));
@@ -414,4 +415,21 @@ fn missed_drain_spares_the_next_consumer_with_the_same_id() {
     cluster.start(&[4]);
     wait_until("a later change", || cluster.run(1, "group change ledger --max-retries 3").0 == 0);
     assert!(!is_drained(Client::of_b(&cluster)));
+}
+
+#[test]
+fn drain_ends_on_a_broker_group_that_has_seen_only_the_next_consumer() {
+    let cluster = with_two_groups();
+    let mut old = Client::of_a(&cluster);
+    old.join("ledger", "pod-0", "CLUSTERING");
+    cluster.succeed(1, "group change ledger --drain pod-0");
+    // Nothing shows that the leaders have looked at the drain.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    let mut new = Client::of_b(&cluster);
+    new.join("ledger", "pod-0", "CLUSTERING");
+    assert!(is_drained(Client::of_b(&cluster)));
+    drop(old);
+    wait_until("the end of the drain", || {
+        !is_drained(Client::of_a(&cluster)) && !is_drained(Client::of_b(&cluster))
+    });
 }

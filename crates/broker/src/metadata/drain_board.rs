@@ -11,8 +11,10 @@ pub struct DrainProgress {
     pub(crate) client_id: String,
     /// True while the consumer has unfinished messages.
     pub(crate) is_busy: bool,
-    /// True while the process to which the drain applies is connected.
+    /// True while the process to which the drain applies is known to be connected.
     pub is_connected: bool,
+    /// True for a short while after that process has gone.
+    pub(crate) has_ended: bool,
 }
 
 #[derive(Debug, Default)]

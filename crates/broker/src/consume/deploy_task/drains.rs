@@ -16,36 +16,45 @@ use crate::state::short_id;
 
 /// A drain ends if its consumer has not registered with this leader for this long, which covers the interval of heartbeats.
 const UNSEEN_TIME_MAX: Duration = Duration::from_secs(60);
+/// The other broker groups can see the end of a drain for this long.
+const END_NOTICE_TIME: Duration = Duration::from_secs(5);
 
 struct Process {
     /// Empty until the consumer has registered with this leader.
     connections: BTreeSet<SocketAddr>,
     since: Instant,
     is_connected: bool,
+    /// True if the consumer was not registered here at first, so the one that comes may be its successor.
+    is_late: bool,
 }
 
-/// The processes that are being drained, by consumer group and client id.
 #[derive(Default)]
-pub(super) struct Drains(BTreeMap<String, BTreeMap<String, Process>>);
+pub(super) struct Drains {
+    /// The processes that are being drained, by consumer group and client id.
+    running: BTreeMap<String, BTreeMap<String, Process>>,
+    ended: Vec<(Instant, DrainProgress)>,
+}
 
 impl Drains {
     /// Forgets all consumer groups but these, and returns their names.
     pub(super) fn groups(&mut self, draining: &[String]) -> Vec<String> {
-        self.0.retain(|group, _| draining.contains(group));
+        self.running.retain(|group, _| draining.contains(group));
+        self.ended.retain(|(at, _)| at.elapsed() < END_NOTICE_TIME);
         draining.to_vec()
     }
 
     /// Lets the other broker groups see these drains.
     pub(super) fn publish<C: Connection>(&self, parts: &DeployTaskParts<'_, C>) {
-        let all = self.0.iter().flat_map(|(group, processes)| {
+        let all = self.running.iter().flat_map(|(group, processes)| {
             processes.iter().map(move |(id, process)| DrainProgress {
                 group: group.clone(),
                 client_id: id.clone(),
                 is_busy: has_messages(parts, group, id),
-                is_connected: process.is_connected,
+                is_connected: process.is_connected && !process.is_late,
+                has_ended: false,
             })
         });
-        parts.groups.drains.set_own(all.collect());
+        parts.groups.drains.set_own(all.chain(self.ended.iter().map(|(_, drain)| drain.clone())).collect());
     }
 
     pub(super) async fn end_finished<C: Connection>(
@@ -54,19 +63,29 @@ impl Drains {
         name: &str,
     ) -> Result<(), Error> {
         let Some(group) = parts.replica.state().groups.get(name) else { return Ok(()) };
-        let processes = self.0.entry(name.to_owned()).or_default();
+        let processes = self.running.entry(name.to_owned()).or_default();
         processes.retain(|id, _| group.draining().any(|draining| draining == id));
         let clients = parts.clients.consumer_clients(name);
         let mut change = GroupChange::new(name);
         for id in group.draining() {
-            let new = || Process { connections: BTreeSet::new(), since: Instant::now(), is_connected: false };
-            let process = processes.entry(id.to_owned()).or_insert_with(new);
             let present: BTreeSet<_> = clients
                 .iter()
                 .filter(|client| *client.id == *id)
                 .map(|client| client.connection.address())
                 .collect();
+            let new = || Process {
+                connections: BTreeSet::new(),
+                since: Instant::now(),
+                is_connected: false,
+                is_late: present.is_empty(),
+            };
+            let process = processes.entry(id.to_owned()).or_insert_with(new);
             let has_ended = match process.connections.is_empty() {
+                _ if process.is_late
+                    && parts.groups.drains.is_elsewhere(name, id, |drain| drain.has_ended) =>
+                {
+                    true
+                }
                 true => present.is_empty() && process.since.elapsed() >= UNSEEN_TIME_MAX,
                 false => process.connections.is_disjoint(&present),
             };
@@ -75,6 +94,14 @@ impl Drains {
                 process.connections = present;
             } else if !parts.groups.drains.is_elsewhere(name, id, |drain| drain.is_connected) {
                 change.undrain.push(id.to_owned());
+                let notice = DrainProgress {
+                    group: name.to_owned(),
+                    client_id: id.to_owned(),
+                    is_busy: false,
+                    is_connected: false,
+                    has_ended: true,
+                };
+                self.ended.extend((!process.connections.is_empty()).then(|| (Instant::now(), notice)));
             }
         }
         if !change.undrain.is_empty() {
