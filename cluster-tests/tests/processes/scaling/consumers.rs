@@ -433,3 +433,14 @@ fn drain_ends_on_a_broker_group_that_has_seen_only_the_next_consumer() {
         !is_drained(Client::of_a(&cluster)) && !is_drained(Client::of_b(&cluster))
     });
 }
+
+#[test]
+fn resize_from_or_to_a_single_queue_takes_the_sends_of_both_routes_in_one_queue() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    for (topic, before, after) in [("Grown", 1, 4), ("Shrunk", 4, 1)] {
+        cluster.succeed(1, &format!("topic create {topic} --queues {before}"));
+        let plan = cluster.succeed(1, &format!("topic resize {topic} --queues {after} --preview"));
+        assert!(plan.contains("queue 0"), "{plan}");
+    }
+}

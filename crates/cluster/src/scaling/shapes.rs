@@ -83,7 +83,7 @@ impl Shapes {
                 after,
                 funnels: reshape.keeps_order
                     && shared == [broker]
-                    && before.min(after) > 1
+                    && before.max(after) > 1
                     && !merged.topic.has_priorities(),
                 peers: self.0.keys().filter(|other| *other != broker).cloned().collect(),
                 readers: if reshape.keeps_order { merged.readers.clone() } else { Vec::new() },
