@@ -353,6 +353,8 @@ fn offsets_from_before_a_restore_skip_no_new_message() {
         ("running", "a", "CLUSTERING", 2),
         ("screens", "a", "BROADCASTING", 9),
         ("screens", "b", "BROADCASTING", 3),
+        // This one has restarted before it could save its new offset.
+        ("screens", "b", "BROADCASTING", 2),
     ] {
         let mut consumer = Client::connect(address);
         consumer.join(group, id, model);

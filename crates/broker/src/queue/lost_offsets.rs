@@ -9,7 +9,7 @@ use crate::state::{Asker, OffsetHolder, RESTORE};
 
 /// Consumers are watched for this long after a restore.
 const WATCH_MS: i64 = 30 * 24 * 3_600_000;
-/// Any member of a consumer group may still run with its old offsets for this long, so none can vouch for the others.
+/// Any member of a consumer group may still run with its old offsets for this long, or restart with the ones that it has saved.
 const RECONNECTION_MS: i64 = 6 * 3_600_000;
 
 /// A queue of a restored broker group, as one connection reads it.
@@ -47,7 +47,7 @@ impl<'a> RestoredQueue<'a> {
         let holder = self.holder(group, &name);
         let is_stored = offset <= self.queue().unexpired().end;
         let is_tool = is_system_group(group) && !self.is_light_queue();
-        if is_tool || is_stored && (broadcaster.is_some() || !self.is_fresh) && !recent.awaits(holder) {
+        if is_tool || is_stored && !self.is_fresh && !recent.awaits(holder) {
             return None;
         }
         let committed = self.committed(group).filter(|_| broadcaster.is_none());
