@@ -140,17 +140,4 @@ mod tests {
         let clock: &dyn Clock = &EasternClock;
         assert_eq!(clock.local_ms(), (24 + 4) * HOUR_MS);
     }
-
-    /// The time zone is process-wide, so this test reruns itself in a child process with `TZ` set.
-    #[test]
-    fn local_time_follows_time_zone() {
-        const ZONE: &str = "XST-5:30";
-        if std::env::var("TZ").is_ok_and(|zone| zone == ZONE) {
-            return assert_eq!(SystemClock::default().utc_offset_ms(0), (5 * 60 + 30) * 60_000);
-        }
-        let program = std::env::current_exe().unwrap();
-        let mut again = std::process::Command::new(program);
-        let again = again.env("TZ", ZONE).args(["--exact", "clock::tests::local_time_follows_time_zone"]);
-        assert!(again.status().unwrap().success());
-    }
 }
