@@ -166,6 +166,16 @@ pub fn call_over(stream: &mut TcpStream, request: &[u8], timeout: Duration) -> R
     receive_reply(stream, &mut BytesMut::new())
 }
 
+/// Reads once. A read with a timeout can be interrupted when any child process ends, and is then repeated.
+pub fn read_some(stream: &mut impl Read, buffer: &mut [u8]) -> std::io::Result<usize> {
+    loop {
+        match stream.read(buffer) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}
+
 /// Returns the next reply from a connection. Bytes after the reply stay in `input`.
 pub fn receive_reply(stream: &mut TcpStream, input: &mut BytesMut) -> Result<Command> {
     loop {
@@ -173,7 +183,7 @@ pub fn receive_reply(stream: &mut TcpStream, input: &mut BytesMut) -> Result<Com
             return Ok(Command::decode(frame)?);
         }
         let mut chunk = [0; 4096];
-        match stream.read(&mut chunk).context("no answer")? {
+        match read_some(stream, &mut chunk).context("no answer")? {
             0 => bail!("{:?} closed the connection without an answer", stream.peer_addr()),
             read => input.extend_from_slice(&chunk[..read]),
         }

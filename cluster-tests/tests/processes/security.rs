@@ -9,6 +9,7 @@ use std::process::Child;
 
 use bytes::BytesMut;
 use raftmq_client::{ClientConfig, Connection, TlsFiles, World};
+use raftmq_cluster_tests::attack::read_some;
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_message::id::OffsetMessageId;
 use raftmq_remoting::codes::{request, response};
@@ -275,7 +276,7 @@ fn captured_signature_serves_no_other_request_and_none_after_a_new_secret() {
         let mut input = BytesMut::new();
         loop {
             let mut chunk = [0; 4096];
-            let read = stream.read(&mut chunk).unwrap();
+            let read = read_some(&mut stream, &mut chunk).unwrap();
             assert_ne!(read, 0);
             input.extend_from_slice(&chunk[..read]);
             if let Some(frame) = frame::decode(&mut input, usize::MAX).unwrap() {

@@ -2,7 +2,7 @@
 //! the broker. Clients that connect while the broker is down are not refused, but wait until it has restarted.
 
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raftmq_cluster_tests::attack::{
-    call, call_over, encode_request, encode_request_in_language, pull_request_fields, receive_reply,
-    send_request_fields,
+    call, call_over, encode_request, encode_request_in_language, pull_request_fields, read_some,
+    receive_reply, send_request_fields,
 };
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard, raftmq_binary};
 use raftmq_remoting::Command as Answer;
@@ -172,11 +172,11 @@ fn clients_wait_until_killed_broker_has_restarted() {
     node.wait_until_refused(PortKind::Raft);
     let [mut client, _, _] = SUPERVISED_PORTS.map(|kind| node.connect(kind).unwrap());
     connected.set_nonblocking(true).unwrap();
-    let error = connected.read(&mut [0]).unwrap_err();
+    let error = read_some(&mut connected, &mut [0]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::WouldBlock, "an open connection stays open too");
     kill_process(node.supervisor_pid(), Signal::CONT).unwrap();
     assert_served(&mut client);
-    let error = connected.read(&mut [0]).unwrap_err();
+    let error = read_some(&mut connected, &mut [0]).unwrap_err();
     assert_eq!(
         error.kind(),
         ErrorKind::ConnectionReset,

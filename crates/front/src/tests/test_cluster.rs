@@ -64,6 +64,8 @@ impl TestCluster {
             let world = world(id);
             let mut config = group_config(id, &founders, dir.path());
             let listen = config.client.parse().unwrap();
+            // On a busy machine, a leader with a shorter lease refuses requests now and then.
+            config.election_timeout_ms = (500, 700);
             configure_group(&mut config);
             let (group, state, views) = start_member_of(config, world.clone()).await;
             let mut config = BrokerConfig { listen, ..broker_config(&group) };
@@ -127,8 +129,13 @@ impl TestCluster {
         let leader = |cluster: &Self| {
             cluster.members.iter().position(|(broker, _)| broker.context.leader_term().is_ok())
         };
-        self.wait_until(|cluster| leader(cluster).is_some() && cluster.members.iter().all(complete)).await;
-        leader(self).expect("the cluster has had a leader just now")
+        loop {
+            self.wait_until(|cluster| leader(cluster).is_some() && cluster.members.iter().all(complete))
+                .await;
+            if let Some(at) = leader(self) {
+                return at;
+            }
+        }
     }
 
     /// Opens a new connection to the broker at index `at` of `members`.
