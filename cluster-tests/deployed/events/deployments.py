@@ -44,7 +44,7 @@ def replace_in_turn(application: Application, version: Version) -> None:
 def replace_after_stop(application: Application, version: Version) -> None:
     application.billers[0].stop()
     new = application.billers[0] = Consumer(application, application.billing, version)
-    # Without an old version beside it, a consumer starts an added topic where it ends at its first pull.
+    # A consumer starts an added topic where it ends at its first heartbeat.
     time.sleep(STEP_SECONDS)
     application.subscribe(new)
 

@@ -301,6 +301,14 @@ fn right_to_update_neither_creates_a_consumer_group_nor_reads_a_message() {
     cluster.manage(1, "user set mover --allow Group:billing=All");
     cluster.manage(1, "group create canary --lane-of billing --lane-rule 5%");
     expect("offset copy billing audit --topic Orders", 4, "canary");
+    let fields = [("srcGroup", "billing"), ("destGroup", "audit"), ("topic", "Orders"), ("offline", "true")];
+    let copy_of_mqadmin = || {
+        let request = Command::request(request::CLONE_GROUP_OFFSET, fields.into_iter().collect());
+        code_of_answer(cluster.address(1, PortKind::Client), token.trim(), request)
+    };
+    assert_eq!(copy_of_mqadmin(), Some(response::NO_PERMISSION));
+    cluster.manage(1, "user set mover --allow Group:canary=All");
+    assert_eq!(copy_of_mqadmin(), Some(response::SUCCESS));
 }
 
 #[test]

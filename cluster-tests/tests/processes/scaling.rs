@@ -15,7 +15,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use raftmq_cluster_tests::attack::encode_request;
+use raftmq_cluster_tests::attack::{encode_request, read_some};
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::workload::Workload;
@@ -169,7 +169,9 @@ impl Cluster {
             .flatten()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let of_node = ["audit", "groups", "joined", "joined.copy", "layout", "lock"];
-        names.filter(|name| !of_node.contains(&name.as_str())).collect()
+        // The node writes each layout to a temporary file first.
+        let is_next_layout = |name: &str| name.starts_with("layout.") && name.ends_with(".new");
+        names.filter(|name| !of_node.contains(&name.as_str()) && !is_next_layout(name)).collect()
     }
 }
 
@@ -431,7 +433,11 @@ impl Cluster {
 
     /// Kills the founders, restores broker-a on node 1, and returns its client address.
     fn restore_first_group(&mut self, flags: &str) -> SocketAddr {
-        FOUNDERS.into_iter().for_each(|node| self.kill(node));
+        for node in FOUNDERS {
+            if self.processes.contains_key(&node) {
+                self.kill(node);
+            }
+        }
         fs::remove_dir_all(self.folder.path("n1")).unwrap();
         self.folder.expect("restore backups --dir n1 --id 1 --broker broker-a", 0, "");
         let [raft, name_server] = [PortKind::Raft, PortKind::NameServer].map(|kind| self.address(1, kind));
@@ -801,7 +807,7 @@ fn retirement_copies_the_dead_letters_of_a_topic_that_was_deleted_since_a_cancel
         let mut connection = TcpStream::connect(cluster.client_address(1, 10_921)).unwrap();
         connection.write_all(&action).unwrap();
         let mut answer = [0; 1024];
-        let length = connection.read(&mut answer).unwrap();
+        let length = read_some(&mut connection, &mut answer).unwrap();
         String::from_utf8_lossy(&answer[..length]).contains("\"Ok\"")
     });
     cluster.succeed(1, "topic delete %DLQ%billing --yes");

@@ -1,11 +1,12 @@
 //! A node serves two groups, and the files of one are replaced by an outdated copy. The member of that group has to rejoin under
 //! a new Raft id, without a restart of the node's process.
 
-use std::io::{ErrorKind, Read};
+use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
+use raftmq_cluster_tests::attack::read_some;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind};
 
 use crate::TIMEOUT;
@@ -44,5 +45,9 @@ fn node_keeps_running_while_one_member_rejoins_with_new_raft_id() {
     group.wait_new_directory(follower, &before, TIMEOUT).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
     connected.set_nonblocking(true).unwrap();
-    assert_eq!(connected.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock, "the node has ended");
+    assert_eq!(
+        read_some(&mut connected, &mut [0]).unwrap_err().kind(),
+        ErrorKind::WouldBlock,
+        "the node has ended"
+    );
 }

@@ -12,6 +12,7 @@
 
 mod adoption;
 mod broadcast_places;
+mod broadcast_starts;
 mod consuming;
 mod deploying;
 mod lane_sets;
@@ -23,6 +24,7 @@ mod reshaping;
 mod services;
 mod spreading;
 mod tasks;
+mod unnamed_starts;
 
 pub use broadcast_places::ForgetfulConsumer;
 pub use consuming::OffsetCopy;

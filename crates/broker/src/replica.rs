@@ -18,7 +18,7 @@ use crate::error::{Error, NotServing};
 use crate::limits::{ARCHIVE_WAIT_MAX, MESSAGE_VISIBILITY_WAIT_MAX};
 use crate::replica::term::LatestTerm;
 use crate::state::{CONFIRMATION_FEATURE_LEVEL, Incident, State, SubscriptionGroup, push_event};
-use crate::state::{NEVER, SubjectKind};
+use crate::state::{NEVER, Reshaped, SubjectKind};
 
 /// Role in which a member serves a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub struct Replica {
     role: watch::Receiver<RoleState>,
     node_id: u64,
     stopping: AtomicBool,
-    retiring: AtomicBool,
+    reshaped: parking_lot::Mutex<Reshaped>,
     /// The term in which this leader has last applied all changes of the cluster, or 0 if it may lack some.
     reconciled_term: AtomicU64,
     /// The end of the log at which the broker group has stopped serving, or [`NEVER`] once it has caught up with the cluster.
@@ -67,20 +67,19 @@ impl Replica {
             group,
             state,
             stopping: AtomicBool::new(false),
-            retiring: AtomicBool::new(false),
+            reshaped: Default::default(),
             reconciled_term: AtomicU64::new(0),
             new_events: watch::Sender::default(),
             latest_term: LatestTerm::default(),
         }
     }
 
-    pub fn set_retiring(&self, is_retiring: bool) {
-        self.retiring.store(is_retiring, Ordering::Relaxed);
+    pub fn set_reshaped(&self, reshaped: Reshaped) {
+        *self.reshaped.lock() = reshaped;
     }
 
-    /// Returns true while a change of the cluster's layout empties this broker group.
-    pub(crate) fn is_retiring(&self) -> bool {
-        self.retiring.load(Ordering::Relaxed)
+    pub(crate) fn reshaped(&self) -> Reshaped {
+        self.reshaped.lock().clone()
     }
 
     pub fn set_reconciled(&self, is_reconciled: bool) {

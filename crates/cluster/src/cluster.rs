@@ -20,7 +20,7 @@ use crate::reconciler::exchange::Peers;
 use crate::reconciler::{Reconcilers, end_idle_lanes};
 use crate::records::roster;
 use crate::returns::watch_returns;
-use crate::scaling::{Follower, control, lift_barriers};
+use crate::scaling::{FirstGroup, Follower, control, lift_barriers};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,6 +72,12 @@ impl Cluster {
 
     /// Executes a call on a member of this node. Every action comes this way, so that a change of metadata gets its records.
     pub async fn answer(&self, member: &Member, call: Call) -> Answer {
+        // Only a node that knows of the change keeps tools from opening the new queues.
+        if matches!(call, Call::AddQueues(_))
+            && self.brokers.node.layout().is_some_and(|layout| layout.running_change().is_none())
+        {
+            Box::pin(FirstGroup::newest_layout(&self.brokers)).await;
+        }
         let reconciler = || self.reconcilers.of(&self.brokers, member);
         let result = match call {
             Call::Record { request, listed, except } => {

@@ -30,11 +30,12 @@ use raftmq_world::Acceptor;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::group::broadcasters::{BroadcastProgress, BroadcasterName, keep_broadcast_places};
+use crate::group::broadcasters::{BroadcastProgress, BroadcasterName};
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
 use crate::group::leader::{RemoteLeader, track_contact};
 use crate::group::neighbours::LocalGroups;
+use crate::group::place_keeper::{keep_broadcast_places, keep_broadcast_starts};
 use crate::group::process_context::ProcessContext;
 use crate::group::stats::BrokerStats;
 use crate::group::transaction_checks::{self, TransactionReport};
@@ -126,6 +127,7 @@ pub fn start(
     tasks.registrations = Some(spawn(&context, roster::maintain_registrations));
     tasks.background.push(spawn(&context, track_contact));
     tasks.background.push(spawn(&context, keep_broadcast_places));
+    tasks.background.push(spawn(&context, keep_broadcast_starts));
     tasks.background.push(spawn(&context, spread_comparisons::compare_new_topics));
     tasks.background.push(spawn(&context, grpc::connection::turn_away_while_cut_off));
     tasks.background.extend(context.broker.tasks().into_iter().map(raftmq_world::spawn));

@@ -245,6 +245,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     let number = context.process.next_connection_id();
     let (mux, reader) = context.process.open_mux(stream);
     let close_on_drop = CloseOnDrop(mux.clone());
+    context.mux_sessions.add_accepted(number, &mux);
     let grpc_calls = ForwardedCalls::new(context.clone(), number, mux.clone());
     let served = handle_events(&mux, reader, |event| match event {
         MuxEvent::StreamOpened { stream, client, address } => {
@@ -317,7 +318,7 @@ fn apply_client_update(context: &Arc<GroupContext>, number: u64, mux: &Arc<MuxSe
             outcome.first_refusal
         }),
         request::UNREGISTER_CLIENT => UnregisterClientHeader::decode(command)
-            .map(|header| leave_groups(context, id, &header))
+            .map(|header| leave_groups(context, &connection, &header))
             .map_err(Refusal::from),
         ANSWER_ARRIVED => return crate::grpc::clients::accept_arrival(context, command),
         ANSWER_DROPPED => return crate::grpc::clients::accept_drop(context, command),

@@ -77,6 +77,23 @@ impl Client {
         [bodies(&answer), next.map(|next| self.read(group, next)).unwrap_or_default()].concat()
     }
 
+    fn answer_leader(&mut self, report: &str) {
+        // The leader stores each answer before it asks again, but may not know the consumer at the first one.
+        for _ in 0..3 {
+            let question =
+                std::iter::repeat_with(|| receive_reply(&mut self.stream, &mut self.input).unwrap())
+                    .find(|frame| frame.code == request::GET_CONSUMER_RUNNING_INFO)
+                    .unwrap();
+            self.write(&Frame::response_to(&question, 0).with_body(report.to_owned()));
+        }
+    }
+
+    fn write(&mut self, frame: &Frame) {
+        let mut bytes = BytesMut::new();
+        encode_command(frame, &mut bytes).unwrap();
+        self.stream.write_all(&bytes).unwrap();
+    }
+
     fn members(&mut self) -> Value {
         let answer = self.call(request::GET_CONSUMER_LIST_BY_GROUP, "consumerGroup=ledger", "");
         serde_json::from_slice::<Value>(&answer.body).unwrap()["consumerIdList"].clone()
@@ -309,16 +326,7 @@ fn broadcaster_that_forgets_its_offsets_in_an_outage_gets_its_backlog() {
     on_a.join("ledger", "screen", "BROADCASTING");
     client.join("ledger", "screen", "BROADCASTING");
     let report = r#"{"mqTable":{{"brokerName":"broker-b","queueId":0,"topic":"Sales"}:{"commitOffset":1}}}"#;
-    // The leader stores each answer before it asks again, but may not know the consumer at the first one.
-    for _ in 0..3 {
-        let question =
-            std::iter::repeat_with(|| receive_reply(&mut client.stream, &mut client.input).unwrap())
-                .find(|frame| frame.code == request::GET_CONSUMER_RUNNING_INFO)
-                .unwrap();
-        let mut answer = BytesMut::new();
-        encode_command(&Frame::response_to(&question, 0).with_body(report), &mut answer).unwrap();
-        client.stream.write_all(&answer).unwrap();
-    }
+    client.answer_leader(report);
     // It can also lose its route and keep its connection.
     assert!(client.read("ledger", 2).is_empty());
     let end = client.offset(request::GET_MAX_OFFSET, "ledger").unwrap();
@@ -370,6 +378,104 @@ fn offsets_from_before_a_restore_skip_no_new_message() {
     client.join("screens", "new", "BROADCASTING");
     let end = client.offset(request::GET_MAX_OFFSET, "screens").unwrap();
     assert!(client.read("screens", end).is_empty());
+
+    // Old Java answers a reset by forgetting its offset, and asks for the end.
+    let mut old = Client::connect(address);
+    assert_eq!(old.pull("screens", 2, "").code, 25, "it has to register first");
+    old.join("screens", "old", "BROADCASTING");
+    old.pull("screens", 2, "");
+    let end = old.offset(request::GET_MAX_OFFSET, "screens").unwrap();
+    assert_eq!(old.read("screens", end), ["first", "second"]);
+    // Consumers that have left their old offsets behind can reconnect without repetitions.
+    client.send("third");
+    assert_eq!(old.read("screens", end), ["third"]);
+    for (group, id, model) in [("screens", "old", "BROADCASTING"), ("running", "a", "CLUSTERING")] {
+        let mut consumer = Client::connect(address);
+        consumer.join(group, id, model);
+        assert!(consumer.read(group, 4).is_empty(), "{group}");
+    }
+    // A lite pull consumer goes on committing the lost messages that it has fetched.
+    let lite = "sysFlag=20 subscription=*";
+    client.pull("lite", 2, lite);
+    let mut client = Client::connect(address);
+    assert_eq!(bodies(&client.pull("lite", 1, lite)).len(), 3);
+    for (committed, stored) in [(2, 1), (4, 4)] {
+        client.commit("lite", committed);
+        assert_eq!(client.offset(request::QUERY_CONSUMER_OFFSET, "lite"), Some(stored));
+    }
+
+    std::fs::remove_dir_all(cluster.folder.path("backups")).unwrap();
+    cluster.succeed(1, "backup backups");
+    let address = cluster.restore_first_group("");
+    wait_until("the leader", || cluster.run(1, "topic list").1.contains("Sales"));
+    for (id, offset, expected) in [("absent", 2, &["first", "second", "third"][..]), ("new", 3, &["third"])] {
+        let mut consumer = Client::connect(address);
+        consumer.join("screens", id, "BROADCASTING");
+        assert_eq!(consumer.read("screens", offset), expected, "after a second restore");
+    }
+}
+
+#[test]
+fn broadcaster_that_never_commits_keeps_its_place_only_until_it_restarts() {
+    let cluster = with_two_groups();
+    let subscription = json!({ "topic": "Sales", "subString": "*" });
+    let consumer = json!({ "groupName": "ledger", "messageModel": "BROADCASTING", "consumeType": "CONSUME_ACTIVELY", "subscriptionDataSet": [subscription] });
+    let body = json!({ "clientID": "screen", "consumerDataSet": [consumer] }).to_string();
+    let mut heartbeat = Frame::request(request::HEART_BEAT, Default::default()).with_body(body);
+    heartbeat.language = raftmq_remoting::command::language::JAVA;
+    heartbeat.version = 475;
+    for (started_ms, expected) in [(1000, &[][..]), (1000, &["after", "before", "after"]), (2000, &["after"])]
+    {
+        let mut client = Client::of_b(&cluster);
+        client.send("before");
+        client.write(&heartbeat);
+        while !receive_reply(&mut client.stream, &mut client.input).unwrap().is_response() {}
+        let end = client.offset(request::GET_MAX_OFFSET, "ledger").unwrap();
+        client.pull("ledger", end, "");
+        let settings =
+            json!({ "autoCommit": "false", "PROP_CONSUMER_START_TIMESTAMP": started_ms.to_string() });
+        Client::of_b(&cluster).send("after");
+        client.answer_leader(&json!({ "properties": settings }).to_string());
+        // Only its first start is served at once. After a refusal, it asks for the end again.
+        if !expected.is_empty() {
+            let end = client.offset(request::GET_MAX_OFFSET, "ledger").unwrap();
+            assert_eq!(client.read("ledger", end), expected);
+        }
+    }
+}
+
+#[test]
+fn tool_cannot_open_queues_before_a_spread_has_its_barrier() {
+    let mut cluster = with_two_groups();
+    cluster.succeed(1, "topic delete Sales --broker broker-b --yes");
+    // The change waits for the name server of this node.
+    cluster.kill(3);
+    wait_until("the spread", || cluster.run(1, "topic spread Sales --yes --detach").0 == 0);
+    wait_until("the wait", || cluster.succeed(1, "cluster layout").contains("name server"));
+    let open =
+        "defaultTopic=TBW102 readQueueNums=1 writeQueueNums=1 perm=6 topicFilterType=SINGLE_TAG order=false";
+    let refusal = Client::of_b(&cluster).call(request::UPDATE_AND_CREATE_TOPIC, open, "");
+    assert!(refusal.remark.unwrap().contains("being spread"));
+    assert!(
+        cluster.run(1, "topic change Sales --permission read --broker broker-a").1.contains("being spread")
+    );
+    cluster.start(&[3]);
+    wait_until("the switch", || cluster.json(1, "topic show Sales")["configs"][1]["permission"] == "both");
+}
+
+#[test]
+fn change_for_the_cluster_is_refused_whole_in_a_resize_and_made_whole_after_it() {
+    let mut cluster = with_two_groups();
+    cluster.succeed(1, "topic delete Sales --broker broker-a --yes");
+    cluster.kill(3);
+    wait_until("the resize", || cluster.run(1, "topic resize Sales --queues 2 --yes --detach").0 == 0);
+    wait_until("the wait", || cluster.succeed(1, "cluster layout").contains("name server"));
+    for change in ["--permission read", "--queues 3"] {
+        assert_eq!(cluster.run(1, &format!("topic change Sales {change} --yes")).0, 6);
+    }
+    cluster.succeed(1, "cluster cancel --yes");
+    wait_until("the change", || cluster.run(1, "topic change Sales --permission read --yes").0 != 6);
+    assert_eq!(cluster.json(1, "topic show Sales")["configs"][0]["permission"], "read");
 }
 
 #[test]
@@ -430,6 +536,30 @@ fn drain_ends_on_a_broker_group_that_has_seen_only_the_next_consumer() {
     let mut new = Client::of_b(&cluster);
     new.join("ledger", "pod-0", "CLUSTERING");
     assert!(is_drained(Client::of_b(&cluster)));
+    drop(old);
+    wait_until("the end of the drain", || {
+        !is_drained(Client::of_a(&cluster)) && !is_drained(Client::of_b(&cluster))
+    });
+}
+
+#[test]
+fn drain_ends_although_a_new_leader_has_seen_only_the_next_consumer() {
+    let cluster = with_two_groups();
+    let lead = |node: u64| {
+        let transfer = format!("member transfer {node} --broker broker-a --yes");
+        wait_until("the transfer", || cluster.run(1, &transfer).0 == 0);
+    };
+    lead(2);
+    let mut old = Client::of_b(&cluster);
+    old.join("ledger", "pod-0", "CLUSTERING");
+    cluster.succeed(1, "group change ledger --drain pod-0");
+    // Nothing shows that the leaders have looked at the drain.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    let mut new = Client::of_a(&cluster);
+    new.join("ledger", "pod-0", "CLUSTERING");
+    lead(3);
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert!(is_drained(Client::of_a(&cluster)));
     drop(old);
     wait_until("the end of the drain", || {
         !is_drained(Client::of_a(&cluster)) && !is_drained(Client::of_b(&cluster))

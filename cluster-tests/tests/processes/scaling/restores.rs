@@ -143,7 +143,7 @@ fn fifo_topic_of_a_stopped_broker_group_is_not_created_on_another_one() {
         let mut connection = TcpStream::connect(cluster.client_address(1, 10_911)).unwrap();
         connection.write_all(&encode_request(request::SEND_MESSAGE_V2, &fields, b"shipped")).unwrap();
         let mut answer = [0; 1024];
-        let length = connection.read(&mut answer).unwrap();
+        let length = read_some(&mut connection, &mut answer).unwrap();
         assert_eq!(
             String::from_utf8_lossy(&answer[..length]).contains("is on broker-b"),
             is_refused,

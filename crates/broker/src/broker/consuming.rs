@@ -11,13 +11,12 @@ use crate::clients::{Connection, SubscriptionLookup};
 use crate::consume::interventions::{Intervention, Skip};
 use crate::consume::lite::{ChildPosition, Eviction, SubscriptionChange};
 use crate::consume::offsets::CommitOutcome;
+use crate::consume::old_offsets::{GroupPlace, Requester};
 use crate::consume::owed::{ConsumeState, PassReason, consume_state_of, pass_reason_of};
 use crate::error::{Error, FilterError};
 use crate::leader::{Entry, Leadership};
 use crate::queue::filter::Filter;
-use crate::queue::lost_offsets::RestoredQueue;
 use crate::queue::retry_queues::GroupTopic;
-use crate::queue::stale_offsets::GroupPlace;
 use crate::state::{BarrierCommand, Barriers, Reshaping, Subscriber, SubscriptionGroup};
 
 /// Two consumer groups that [`Broker::check_offset_copy`] has accepted.
@@ -43,6 +42,7 @@ impl<C: Connection> Broker<C> {
     /// Commits the offset that a consumer asks for, in either protocol.
     pub fn commit_offset(
         &self,
+        requester: Requester,
         connection: u64,
         group: &str,
         topic: &str,
@@ -55,22 +55,45 @@ impl<C: Connection> Broker<C> {
         {
             return Ok(CommitOutcome::Ignored);
         }
-        let offset = GroupPlace { replica: &self.replica, group, topic, queue_id }.offset_to_commit(offset);
-        let restored = RestoredQueue::of(&self.replica, connection, topic, queue_id);
-        let offset = restored.map_or(offset, |queue| queue.offset_to_commit(group, offset));
-        self.offsets.commit_offset(group, topic, queue_id, offset)
+        let place = GroupPlace { requester, ..self.group_place(connection, group, topic, queue_id) };
+        self.offsets.commit_offset(group, topic, queue_id, place.offset_to_commit(offset))
+    }
+
+    /// Returns true if a commit would be ignored as a member's, but stored as a tool's.
+    pub fn is_commit_only_for_tools(
+        &self,
+        connection: u64,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+        offset: u64,
+    ) -> bool {
+        self.group_place(connection, group, topic, queue_id).is_only_for_tools(offset)
+    }
+
+    fn group_place<'a>(
+        &'a self,
+        connection: u64,
+        group: &'a str,
+        topic: &'a str,
+        queue_id: u32,
+    ) -> GroupPlace<'a> {
+        let requester = Requester::Anyone;
+        GroupPlace {
+            replica: &self.replica,
+            clients: &*self.clients,
+            connection,
+            requester,
+            group,
+            topic,
+            queue_id,
+        }
     }
 
     /// Notes that a client was told an offset of a queue. A broadcasting consumer asks for one when it has no offset
     /// of its own.
     pub fn note_offset_query(&self, connection: u64, topic: &str, queue_id: u32, offset: u64) {
-        let recent = &self.replica.state().removals.recent;
-        if let Some(asker) = recent.asker(connection, topic, queue_id) {
-            recent.queries.record(asker, offset);
-        }
-        if let Some(queue) = RestoredQueue::of(&self.replica, connection, topic, queue_id) {
-            queue.note_told(offset);
-        }
+        self.replica.state().removals.recent.note_told(connection, topic, queue_id, offset);
     }
 
     /// Returns the client id with which a connection has joined a consumer group.

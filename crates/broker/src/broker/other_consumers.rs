@@ -16,7 +16,7 @@ use crate::limits::AWAITED_READERS_MAX;
 use crate::metadata::DrainProgress;
 use crate::queue::QueueKind;
 use crate::replica::Replica;
-use crate::state::{AwaitedReader, Named, NamedCommand, ReaderKey};
+use crate::state::{AwaitedReader, BroadcasterKey, Named, NamedCommand, ReaderKey};
 
 /// A broadcasting consumer has chosen its place this long after its first heartbeat. Clients rebalance every 20 s.
 const ARRIVAL_MS_MAX: i64 = 60_000;
@@ -135,9 +135,7 @@ impl Comparison<'_> {
     }
 
     fn has_arrived(&self, known: &AwaitedReader) -> bool {
-        let ReaderKey { group, broadcaster, .. } = known.key();
-        let assigning = ReaderKey { group, topic: "", broadcaster }.name();
-        self.running.contains(&known.name) || self.running.contains(&assigning)
+        known.key().broadcaster.is_some() && BroadcasterKey::of_name(&known.name).is_among(&self.running)
     }
 
     fn commands(&self) -> Vec<NamedCommand<AwaitedReader>> {

@@ -1,7 +1,7 @@
 //! The operations with which a cluster changes the queues of a topic and keeps the order of each key. `state/barriers.rs`
 //! describes the idea. The operators' service calls these operations on all broker groups that have the topic.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ pub struct BroadcastReader<C> {
     pub client: Client<C>,
     /// True if the consumer reads such a queue, and this member has not seen it at the end of that queue.
     pub is_behind: bool,
-    /// The last pull of its connection in each such queue.
-    pub pulls: Vec<LastPull>,
+    /// The last pull of its connection in each such queue, by topic and queue id.
+    pub pulls: BTreeMap<(String, u32), LastPull>,
     /// The topics and queue ids of the other such queues with messages that the consumer has not pulled from this member. It
     /// needs them only if its application has assigned them to it.
     pub unseen: BTreeSet<(String, u32)>,
@@ -97,6 +97,21 @@ impl<C: Connection> Broker<C> {
         let closed = BTreeSet::from_iter(self.closed_queues(topics).into_iter().map(|(topic, ..)| topic));
         let state = self.replica.state();
         let mut known = if closed.is_empty() { Vec::new() } else { state.broadcasters.all() };
+        let unnamed = state.broadcast_places.all().into_iter().filter(|place| {
+            // A consumer can turn out to be a clustering one.
+            let BroadcasterKey { group, topic, .. } = BroadcasterKey::of_name(&place.name);
+            place.expires_ms.is_some()
+                && !topic.is_some_and(|topic| state.offsets.has_begun(group, topic))
+                && (self.clients.is_broadcasting(group) || self.clients.consume_settings(group).is_none())
+        });
+        known.extend(unnamed.map(|place| {
+            let key = BroadcasterKey::of_name(&place.name);
+            let client_id = place.clues.client_id.as_deref().unwrap_or(key.client_id);
+            Arc::new(Broadcaster {
+                name: BroadcasterKey { client_id, ..key }.name(),
+                ..Broadcaster::default()
+            })
+        }));
         known.retain(|known| {
             let BroadcasterKey { group, topic, .. } = known.key();
             state.groups.has(group) && topic.is_none_or(|topic| closed.contains(topic))
@@ -153,7 +168,7 @@ impl<C: Connection> Broker<C> {
                     group: group.clone(),
                     client,
                     is_behind: false,
-                    pulls: Vec::new(),
+                    pulls: BTreeMap::new(),
                     unseen: BTreeSet::new(),
                 };
                 for &(topic, queue_id, end) in ends.clone() {
@@ -164,7 +179,7 @@ impl<C: Connection> Broker<C> {
                         reader.client.connection.id(),
                     ) {
                         Some(pull) => {
-                            reader.pulls.push(pull);
+                            reader.pulls.insert((topic.to_owned(), queue_id), pull);
                             reader.is_behind |= pull.offset < end.cast_signed()
                                 || self.skips_new_queue(&reader, topic, queue_id)
                         }

@@ -25,7 +25,11 @@ pub fn accepting_broker(connection: u64) -> u64 {
 /// and `connection` the id that the other broker uses.
 pub fn remote_connection_id(link: u64, connection: u64) -> u64 {
     debug_assert!(link > 0, "link 0 stands for this broker");
-    link << CONNECTION_ORIGIN_SHIFT | connection & ((1 << CONNECTION_ORIGIN_SHIFT) - 1)
+    link << CONNECTION_ORIGIN_SHIFT | id_at_accepting_broker(connection)
+}
+
+pub fn id_at_accepting_broker(connection: u64) -> u64 {
+    connection & ((1 << CONNECTION_ORIGIN_SHIFT) - 1)
 }
 
 /// One connection of a client that belongs to the group.

@@ -40,7 +40,7 @@ pub use data::{
     Client, Connection, ConsumeFromWhere, ConsumeSettings, ConsumeType, ConsumerData, MessageModel,
     Subscription,
 };
-pub use members::{accepting_broker, remote_connection_id};
+pub use members::{accepting_broker, id_at_accepting_broker, remote_connection_id};
 pub use queries::{ClientRegistration, ConsumerGroupInfo, ListedClient};
 pub(crate) use registry::ClientCounts;
 pub use registry::{ClientRegistry, HeartbeatEffect};

@@ -144,6 +144,15 @@ impl<C: Connection> ClientRegistry<C> {
         Some((known.members.get(connection)?.client.clone(), data))
     }
 
+    /// Returns the client that has joined any group over a connection.
+    pub fn client_on(&self, connection: u64) -> Option<Client<C>> {
+        let tables = self.tables.lock();
+        let Membership { is_consumer, group } = tables.by_connection.get(&connection)?.iter().next()?;
+        let members =
+            if *is_consumer { &tables.consumers.get(group)?.members } else { tables.producers.get(group)? };
+        Some(members.get(connection)?.client.clone())
+    }
+
     /// Returns the members of a broadcasting consumer group, including all those that share a client id.
     pub(crate) fn broadcasters(&self, group: &str) -> Vec<Client<C>> {
         let tables = self.tables.lock();
@@ -194,6 +203,11 @@ impl<C: Connection> ClientRegistry<C> {
             .consumers
             .get(group)
             .is_some_and(|group| group.subscribers_of(topic).any(|(_, own)| own.starts_at_first))
+    }
+
+    /// Returns for how long a topic has had subscribers in a consumer group, if they all start at the end.
+    pub fn age_of_start_at_end(&self, group: &str, topic: &str) -> Option<Duration> {
+        self.subscription_age(group, topic).filter(|_| self.starts_at_queue_end(group, topic))
     }
 
     /// Returns how long ago a deployment began to add a topic to the subscriptions of a consumer group.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::data::{Client, Connection, ConsumerData, Membership};
+use super::data::{Client, Connection, ConsumeType, ConsumerData, Membership};
 use super::group::{ConsumerGroup, topics_of};
 use super::members::{Member, Members, accepting_broker};
 use super::subscriptions::MemberSubscriptions;
@@ -145,7 +145,11 @@ impl<C: Connection> ClientRegistry<C> {
             }
         }
         let are_topics_changed = replaced.is_some_and(|replaced| topics_of(&replaced) != group.topics());
-        let mut must_notify_members = (is_membership_changed || are_topics_changed) && group.shares_queues();
+        // Without a notification, a lite pull consumer takes its queues only 20 s after its start, even if it broadcasts.
+        let is_pulling =
+            data.consume_settings.kind == ConsumeType::Actively && !data.subscriptions.is_empty();
+        let mut must_notify_members =
+            (is_membership_changed || are_topics_changed) && (group.shares_queues() || is_pulling);
         for orphan in group.members.orphans_of(client) {
             must_notify_members |= tables.remove_membership(orphan, &membership);
         }

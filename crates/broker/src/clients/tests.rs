@@ -131,6 +131,19 @@ fn broadcast_group_members_are_not_notified() {
 }
 
 #[test]
+fn broadcasting_lite_pull_consumer_is_notified_when_it_joins() {
+    let clients = registry();
+    let mut data = broadcasting(consumer_data("g", &[("t", 1, "*")]));
+    data.consume_settings.kind = ConsumeType::Actively;
+    for expected in [true, false] {
+        assert_eq!(
+            clients.register_consumer(&data, false, &client("a", 1), 0).unwrap().must_notify_members,
+            expected
+        );
+    }
+}
+
+#[test]
 fn reused_client_id_makes_a_separate_member() {
     let clients = ClientRegistry::<TestConnection>::new(&Limits::default());
     let (old, new) = (client("a", 1), client("a", 2));

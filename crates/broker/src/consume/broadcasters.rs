@@ -14,9 +14,7 @@ use crate::replica::Replica;
 use crate::state::{BroadcastPlace, Broadcaster, BroadcasterKey, Named, NamedCommand, NamedTable};
 
 /// A consumer is forgotten after it has been stopped for this long.
-const STOPPED_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// A change with this many entries fits the smallest segment, even with the longest names and the most queues.
-const COMMANDS_PER_CHANGE_MAX: usize = 32;
+pub(crate) const STOPPED_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 pub(crate) struct Roster<'a, C: Connection> {
     pub(crate) replica: &'a Replica,
@@ -93,11 +91,15 @@ impl<C: Connection> Roster<'_, C> {
 
     /// Enters the consumers that have started. The cost depends only on the number of running consumers.
     pub(crate) async fn enter_running(&self, leadership: &Leadership) -> Result<(), Error> {
+        let mut names = self.running();
+        names.append(&mut self.replica.state().broadcast_pulls.take_assigned());
+        self.enter(leadership, names).await
+    }
+
+    pub(crate) async fn enter(&self, leadership: &Leadership, names: BTreeSet<String>) -> Result<(), Error> {
         let table = &self.replica.state().broadcasters;
         let mut commands = Vec::new();
         let mut count = table.count();
-        let mut names = self.running();
-        names.append(&mut self.replica.state().broadcast_pulls.take_assigned());
         for name in names {
             match table.get(&name) {
                 Some(known) if known.stopped_ms.is_none() => {}
@@ -146,13 +148,27 @@ impl<C: Connection> Roster<'_, C> {
                 .then_some(NamedCommand::Put(Broadcaster { stopped_ms: Some(now_ms), ..known }))
         };
         write_in_parts(leadership, self.stopped().into_iter().filter_map(command).collect()).await?;
-        self.remove_ended_places(leadership).await
+        self.remove_ended_places(leadership, None).await
     }
 
-    async fn remove_ended_places(&self, leadership: &Leadership) -> Result<(), Error> {
+    /// `forgotten` is a consumer group whose unnamed places end early.
+    async fn remove_ended_places(
+        &self,
+        leadership: &Leadership,
+        forgotten: Option<&str>,
+    ) -> Result<(), Error> {
         let state = self.replica.state();
-        let ended =
-            state.broadcast_places.all().into_iter().filter(|place| !state.broadcasters.has(&place.name));
+        let now_ms = self.replica.group().clock().now_ms();
+        let ended = state.broadcast_places.all().into_iter().filter(|place| match place.expires_ms {
+            Some(expires_ms) => {
+                let BroadcasterKey { group, topic, .. } = BroadcasterKey::of_name(&place.name);
+                expires_ms <= now_ms
+                    || forgotten == Some(group)
+                    || !state.groups.has(group)
+                    || topic.is_some_and(|topic| self.replica.topic_or_light_queue(topic).is_err())
+            }
+            None => !state.broadcasters.has(&place.name),
+        });
         let deletions = ended.map(|place| NamedCommand::Delete { name: place.name.clone() }).collect();
         write_in_parts::<BroadcastPlace>(leadership, deletions).await
     }
@@ -165,23 +181,24 @@ impl<C: Connection> Roster<'_, C> {
     ) -> Result<BTreeSet<String>, Error> {
         let mut stopped = self.stopped();
         stopped.retain(|known| known.key().group == group);
-        let ids = stopped.iter().map(|known| known.key().client_id.to_owned()).collect();
+        let places = self.replica.state().broadcast_places.of_group(group);
+        let unnamed =
+            places.iter().map(|place| BroadcasterKey::of_name(&place.name)).filter(|key| key.is_unnamed());
+        let ids =
+            stopped.iter().map(Broadcaster::key).chain(unnamed).map(|key| key.client_id.to_owned()).collect();
         write_in_parts::<Broadcaster>(
             leadership,
             stopped.into_iter().map(|known| NamedCommand::Delete { name: known.name }).collect(),
         )
         .await?;
-        self.remove_ended_places(leadership).await?;
+        self.remove_ended_places(leadership, Some(group)).await?;
         Ok(ids)
     }
 
     fn stopped(&self) -> Vec<Broadcaster> {
         let running = self.running();
         let all = self.replica.state().broadcasters.all().into_iter();
-        let is_running = |known: &Broadcaster| {
-            running.contains(&known.name) || running.contains(&known.key().assigning_name())
-        };
-        all.filter(|known| !is_running(known)).map(Arc::unwrap_or_clone).collect()
+        all.filter(|known| !known.key().is_among(&running)).map(Arc::unwrap_or_clone).collect()
     }
 }
 
@@ -189,7 +206,7 @@ pub(crate) async fn write_in_parts<T: Named>(
     leadership: &Leadership,
     commands: Vec<NamedCommand<T>>,
 ) -> Result<(), Error> {
-    for commands in commands.chunks(COMMANDS_PER_CHANGE_MAX) {
+    for commands in commands.chunks(T::PER_CHANGE_MAX) {
         if let Some(change) = Change::from_commands::<NamedTable<T>>(commands.iter().cloned())? {
             leadership.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
         }

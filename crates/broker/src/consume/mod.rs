@@ -7,6 +7,7 @@
 //! | [`lite`] | subscriptions and offsets of lite topics |
 //! | [`filter_cache`] | a cache of subscription filters |
 //! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
+//! | [`old_offsets`] | the offsets that consumers have kept from a deleted queue, or from before a restore |
 //! | `skips`, `filter_history` | record skipped ranges and changes of filters, for timelines |
 //! | [`interventions`] | whether an operator can skip a message, or deliver one again |
 //! | [`deploy`] | the rules for subscriptions that differ, lanes, rate limits and drained consumers |
@@ -24,6 +25,7 @@ pub(crate) mod filter_history;
 pub mod interventions;
 pub mod lite;
 pub mod offsets;
+pub mod old_offsets;
 pub mod owed;
 pub mod pop;
 pub mod pull;

@@ -15,6 +15,8 @@ pub struct LastPull {
     pub offset: i64,
     /// The lowest offset that the connection is known to have pulled.
     pub lowest_offset: i64,
+    /// A lite pull consumer has got no message from this offset on. It never commits those that its filter rejects.
+    pub fetched_end: i64,
 }
 
 /// The key is the hash of consumer group, topic and queue id, or of these and a connection.
@@ -30,9 +32,19 @@ impl Pullers {
     pub(crate) fn record_of_connection(&self, group: &str, topic: &str, queue_id: u32, pull: LastPull) {
         let known = self.of_connection(group, topic, queue_id, pull.connection);
         if known.is_none_or(|known| known.offset != pull.offset) {
-            let pull =
-                LastPull { lowest_offset: known.unwrap_or(pull).lowest_offset.min(pull.offset), ..pull };
+            let LastPull { lowest_offset, fetched_end, .. } = known.unwrap_or(pull);
+            let pull = LastPull {
+                lowest_offset: lowest_offset.min(pull.offset),
+                fetched_end: fetched_end.min(pull.offset),
+                ..pull
+            };
             self.insert(hash_of((group, topic, queue_id, pull.connection)), pull);
+        }
+    }
+
+    pub(crate) fn record_fetch(&self, group: &str, topic: &str, queue_id: u32, connection: u64, end: i64) {
+        if let Some(pull) = self.0.lock().get_mut(&hash_of((group, topic, queue_id, connection))) {
+            pull.fetched_end = end;
         }
     }
 

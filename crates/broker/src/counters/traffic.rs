@@ -220,7 +220,7 @@ struct SeriesTable {
 pub struct Traffic {
     clock: Arc<dyn Clock>,
     table: Mutex<SeriesTable>,
-    pullers: Pullers,
+    pub(crate) pullers: Pullers,
     pub histograms: TrafficHistograms,
 }
 
@@ -240,7 +240,13 @@ impl Traffic {
         offset: i64,
         is_per_connection: bool,
     ) {
-        let pull = LastPull { connection, time_ms: self.clock.now_ms(), offset, lowest_offset: offset };
+        let pull = LastPull {
+            connection,
+            time_ms: self.clock.now_ms(),
+            offset,
+            lowest_offset: offset,
+            fetched_end: offset,
+        };
         self.pullers.record(group, topic, queue_id, pull);
         if is_per_connection {
             self.pullers.record_of_connection(group, topic, queue_id, pull);
@@ -248,7 +254,7 @@ impl Traffic {
     }
 
     /// Returns the pull with which a connection has reached its offset in a queue that takes no sends, if this member knows of one.
-    pub(crate) fn pull_of_connection(
+    pub fn pull_of_connection(
         &self,
         group: &str,
         topic: &str,

@@ -23,6 +23,8 @@ pub struct TopicChange {
     pub is_ordered: Option<bool>,
     pub filter_type: Option<FilterType>,
     pub attributes: AttributeChanges,
+    /// True for a step of a spread, a resize or a retirement, and for a change that the cluster has checked against these.
+    pub is_coordinated: bool,
 }
 
 /// New values for the bits of a topic's [permission](perm).

@@ -17,7 +17,7 @@ use crate::limits::{Limits, REGISTRATION_BYTES_MAX};
 use crate::queue::retry_queues::queues_for_priorities;
 use crate::replica::Replica;
 use crate::state::perm::{self, READ_WRITE};
-use crate::state::{CHILDREN_FEATURE_LEVEL, PopCommand, Pops, Topic, TopicCommand, Topics};
+use crate::state::{CHILDREN_FEATURE_LEVEL, PopCommand, Pops, Reshaped, Stage, Topic, TopicCommand, Topics};
 
 /// Topics for retries and dead letters are created until there are this many times `max_topics`, because
 /// their messages were acknowledged long ago and have no other place.
@@ -74,9 +74,22 @@ impl TopicRegistry {
 
     /// A retiring broker group opens no further queue, because no barrier would keep the order when it closes again.
     fn stays_closed(&self, name: &str) -> bool {
-        self.replica.is_retiring()
+        self.replica.reshaped() == Reshaped::Everything
             && !self.is_system_topic(name)
             && !topic::is_retry_or_dead_letter_queue(name)
+    }
+
+    /// Returns true if a change would alter the queues on which the barrier of a spread, a resize or a retirement relies.
+    fn bypasses_barrier(&self, before: Option<&Topic>, topic: &Topic) -> bool {
+        let is_guarded = match self.replica.reshaped() {
+            Reshaped::Topic(name) => name == topic.name,
+            Reshaped::ClosedTopics => before.is_some_and(|before| before.sent_queues() == 0),
+            Reshaped::Nothing | Reshaped::Everything => false,
+        };
+        let barriers = self.replica.state().barriers.of_topic(&topic.name);
+        let queues = |topic: &Topic| [topic.read_queues, topic.sent_queues()];
+        before.map(queues) != Some(queues(topic))
+            && (is_guarded || barriers.iter().any(|barrier| barrier.stage < Stage::Closed))
     }
 
     /// Creates a topic or changes it, as an operator or a tool asks.
@@ -86,7 +99,7 @@ impl TopicRegistry {
     pub async fn change_topic(&self, change: &TopicChange) -> Result<(), Error> {
         let before = self.replica.state().topics.get(&change.name);
         let mut topic = change.apply(before.as_deref())?;
-        if self.stays_closed(&topic.name) {
+        if !change.is_coordinated && self.stays_closed(&topic.name) {
             match before {
                 None => topic.perm &= !perm::WRITE,
                 Some(before) if before.sent_queues() < topic.sent_queues() => {
@@ -97,6 +110,13 @@ impl TopicRegistry {
                 }
                 Some(_) => {}
             }
+        }
+        if !change.is_coordinated && self.bypasses_barrier(before.as_deref(), &topic) {
+            return Err(Error::ChangeRejected(format!(
+                "cannot add, open or close queues of {} while topics are being spread, resized or \
+                 moved: wait for that change, or end it with `raftmq cluster cancel`",
+                topic.name
+            )));
         }
         tracing::info!(
             topic = topic.name,
@@ -119,7 +139,9 @@ impl TopicRegistry {
             return Err(missing());
         }
         let default_topic = self.replica.state().topics.get(default_topic).ok_or_else(missing)?;
-        let topic = inherit_topic(name, &default_topic, queues).ok_or_else(missing)?;
+        let topic = inherit_topic(name, &default_topic, queues)
+            .filter(|topic| !self.bypasses_barrier(None, topic))
+            .ok_or_else(missing)?;
         tracing::info!(
             topic = name,
             queues = topic.write_queues,

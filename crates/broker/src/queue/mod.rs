@@ -7,7 +7,6 @@
 //! | [`reader`] | reads from the log, from parcels and from the archive |
 //! | `sources` | the places from which a scan takes messages |
 //! | [`denied_topics`] | the topics that a reader must not get |
-//! | `stale_offsets`, `lost_offsets` | the offsets that consumers have kept from a deleted queue, or from before a restore |
 //! | [`starts`] | where a reader without an offset starts |
 //! | [`copies`] | what a copy of a message keeps |
 //! | [`child_reader`] | the same for a lite topic or a light queue |
@@ -27,14 +26,12 @@ pub mod denied_topics;
 pub mod filter;
 pub mod kind;
 pub mod light_queues;
-pub(crate) mod lost_offsets;
 pub mod message_search;
 pub mod queues;
 pub mod reader;
 pub(crate) mod retry_names;
 pub mod retry_queues;
 pub(crate) mod sources;
-pub(crate) mod stale_offsets;
 pub mod starts;
 
 pub use kind::{QueueKind, ResolvedTopic};

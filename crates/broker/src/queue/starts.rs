@@ -4,7 +4,7 @@ use raftmq_store::Boundary;
 
 use super::queues::QueueLookup;
 use crate::error::Error;
-use crate::state::{OffsetCommit, ReaderKey};
+use crate::state::{BroadcasterKey, OffsetCommit, ReaderKey};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Start {
@@ -105,6 +105,19 @@ impl QueueLookup {
     /// block on the disk.
     pub fn awaited_offset(&self, reader: ReaderKey<'_>, queue_id: u32) -> Option<u64> {
         Some(self.offset_since(reader.topic, queue_id, self.replica.state().awaited_readers.since(reader)?))
+    }
+
+    /// Returns the first message that a broadcasting pull consumer may not have committed, if the queue takes no more sends. May
+    /// block on the disk.
+    pub fn start_in_closed_queue(&self, key: BroadcasterKey<'_>, queue_id: u32) -> Option<u64> {
+        let state = self.replica.state();
+        let topic = state.topics.get(key.topic?).filter(|topic| queue_id >= topic.sent_queues())?;
+        match state.broadcast_places.get(&key.name()).filter(|place| place.offsets.contains_key(&queue_id)) {
+            Some(place) => place.uncommitted_from.get(&queue_id).copied(),
+            None => {
+                Some(self.offset_since(&topic.name, queue_id, state.broadcasters.get(&key.name())?.since))
+            }
+        }
     }
 
     /// Returns the [start](Self::awaited_offset) in each queue in which a consumer group is awaited. May block on the disk.

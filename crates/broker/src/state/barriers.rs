@@ -40,6 +40,19 @@ pub enum Stage {
     Closed,
 }
 
+/// The topics of a broker group in which only the running change of the layout may open queues, although they have no barrier yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Reshaped {
+    #[default]
+    Nothing,
+    /// A topic is about to be spread or resized.
+    Topic(String),
+    /// The broker group is about to inherit topics, which it has as read-only ones.
+    ClosedTopics,
+    /// The broker group is being retired.
+    Everything,
+}
+
 /// One broker group's part in a change of a topic's queues.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reshaping {

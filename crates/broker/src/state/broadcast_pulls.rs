@@ -5,10 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_world::RecentMap;
 use tokio::time::Instant;
 
+use super::broadcasters::Clues;
+
 /// A client has saved its offset this long after it has got messages. Clients save their offsets every 5 s.
-const SAVING_TIME: Duration = Duration::from_secs(12);
+pub(crate) const SAVING_TIME: Duration = Duration::from_secs(12);
+
+const CLUES_MAX: usize = 16_384;
 
 /// A queue that is new to a consumer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +31,12 @@ pub(crate) struct BroadcastPulls {
     begun: Mutex<BTreeMap<NewQueue, Option<Instant>>>,
     /// The names of the missing entries for the topics that consumers with assigned queues have pulled.
     assigned: Mutex<BTreeSet<String>>,
+    /// The starts that wait to be stored, by the name of their place and by queue id. `None` removes a start.
+    pub(crate) new_starts: Mutex<BTreeMap<String, BTreeMap<u32, Option<u64>>>>,
+    /// The key is the hash of a consumer group and of its unnamed consumer's address.
+    pub(crate) clues: Mutex<RecentMap<u64, Clues, CLUES_MAX>>,
+    /// The times since which consumers have pulled beyond their stored starts. Whoever changes a place holds this lock.
+    pub(crate) passed_starts: tokio::sync::Mutex<BTreeMap<NewQueue, Instant>>,
 }
 
 impl BroadcastPulls {

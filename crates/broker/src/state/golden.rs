@@ -495,7 +495,16 @@ fn sample_broadcaster() -> Broadcaster {
 }
 
 fn sample_place() -> BroadcastPlace {
-    BroadcastPlace { name: sample_broadcaster().name, offsets: [(1, 2)].into() }
+    BroadcastPlace {
+        name: sample_broadcaster().name,
+        offsets: [(1, 2)].into(),
+        only_for: Some(3),
+        uncommitted_from: [(1, 1)].into(),
+        expires_ms: Some(4),
+        made_ms: 6,
+        first_queues: 7,
+        clues: super::Clues { started_ms: Some(5), may_never_commit: true, client_id: Some("c".to_owned()) },
+    }
 }
 
 fn sample_reader() -> AwaitedReader {

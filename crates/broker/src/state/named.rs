@@ -22,6 +22,8 @@ pub trait Named: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 's
     const TABLE_ID: u8;
     /// Plural noun for the entries, used as the table's name.
     const TABLE_NAME: &'static str;
+    /// A change with this many of the largest entries fits the smallest segment.
+    const PER_CHANGE_MAX: usize = 32;
     /// The feature level (version of the log's format) that all members must support before the table can be used.
     const FEATURE_LEVEL: FeatureLevel = FIRST_LEVEL;
 

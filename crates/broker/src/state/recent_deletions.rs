@@ -1,7 +1,7 @@
 //! [`RecentDeletions`]: the table of the topics and light queues that were deleted last. A new queue can get the name
 //! of a deleted one, and this table keeps the two apart:
 //!
-//! * Running consumers still have offsets from the deleted queue. `queue/stale_offsets.rs` recognizes these offsets.
+//! * Running consumers still have offsets from the deleted queue. `consume/old_offsets` recognizes these offsets.
 //! * The archive still has indexes of a deleted light queue. `queue/child_reader.rs` begins after these indexes.
 //!
 //! A restore counts as a deletion too, of the end of every queue. Its name is [`RESTORE`].
@@ -27,7 +27,8 @@ use super::offset_queries::{Asker, OffsetQueries};
 /// From this level on, the log and the checkpoints may name this table.
 pub(crate) const DELETIONS_FEATURE_LEVEL: FeatureLevel = 9;
 
-/// The name of the last restore or recovery, which no topic can have. Its generation is the end of the restored log.
+/// The name of all restores and recoveries, which no topic can have. The ends of the restored logs take the place of its
+/// offsets. Its generation never changes, so that its marks outlast the next restore.
 pub(crate) const RESTORE: &str = "(restore)";
 
 /// The oldest deleted topics are forgotten once their names and offsets together exceed this number. It is above the
@@ -154,10 +155,17 @@ impl Content {
         self.push(deletion);
     }
 
-    /// Removes the oldest deletion while the table is too large. The newest deletion always stays.
+    /// Removes the oldest deletion while the table is too large. The newest deletion always stays, and so does a restore.
     fn take_excess(&mut self, entries_max: usize) -> Option<Deletion> {
-        let is_too_large = self.entries > entries_max && self.by_number.len() > 1;
-        let oldest = self.by_number.values().next().filter(|_| is_too_large)?.name.clone();
+        let is_too_large = self.entries > entries_max
+            && self.by_number.len() > 1 + usize::from(self.numbers.contains_key(RESTORE));
+        let oldest = self
+            .by_number
+            .values()
+            .find(|deletion| deletion.name != RESTORE)
+            .filter(|_| is_too_large)?
+            .name
+            .clone();
         self.take(&oldest)
     }
 
@@ -168,6 +176,12 @@ impl Content {
     fn add_marks(&mut self, name: &str, marks: &[StartMark]) {
         if let Some(begun) = self.get_mut(name).and_then(|deletion| deletion.begun.as_mut()) {
             self.marks += marks.iter().filter(|mark| begun.insert(**mark)).count();
+        }
+        // A restore stays watched, at the price that its consumers are checked again.
+        if self.marks > MARKS_MAX
+            && let Some(begun) = self.get_mut(RESTORE).and_then(|restore| restore.begun.as_mut())
+        {
+            self.marks -= std::mem::take(begun).len();
         }
         // A single mark is never dropped, because its consumer would be sent back although it has begun.
         let mut with_marks = self.by_number.values_mut().filter(|deletion| deletion.marks() > 0);
@@ -259,18 +273,28 @@ impl RecentDeletions {
 
     pub(super) fn set_generation(&self, name: &str, generation: u64) {
         if name == RESTORE {
-            self.record(name, OffsetsByGroup::new());
-        }
-        if let Some(deletion) = self.known.write().content_for_change(name).get_mut(name) {
+            self.known.write().content_for_change(name).renew(name, |restore| {
+                let all = restore.offsets.entry(name.to_owned()).or_default();
+                all.insert(all.len() as u32, generation);
+                restore.begun.get_or_insert_default();
+            });
+            self.has_any.store(true, Ordering::Release);
+        } else if let Some(deletion) = self.known.write().content_for_change(name).get_mut(name) {
             deletion.generation = generation;
         }
     }
 
-    /// Returns `None` if no queue with this name was deleted.
-    pub(crate) fn asker<'a>(&self, connection: u64, topic: &'a str, queue_id: u32) -> Option<Asker<'a>> {
-        self.read(topic, |deletion| {
-            Some(Asker { connection, topic, queue_id, generation: deletion.generation })
-        })
+    /// Returns the end of the log at each restore, with the oldest first.
+    pub(crate) fn restores(&self) -> Vec<u64> {
+        self.read(RESTORE, |restore| Some(restore.offsets.get(RESTORE)?.values().copied().collect()))
+            .unwrap_or_default()
+    }
+
+    /// Notes that a client was told an offset of a queue.
+    pub(crate) fn note_told(&self, connection: u64, topic: &str, queue_id: u32, offset: u64) {
+        for generation in self.generation(topic).into_iter().chain(self.restores()) {
+            self.queries.record(Asker { connection, topic, queue_id, generation }, offset);
+        }
     }
 
     /// Returns the number of the last deletion of a topic.
@@ -298,9 +322,13 @@ impl RecentDeletions {
         self.read(light_queue, |deletion| Some(deletion.segment_start)).unwrap_or(0)
     }
 
+    pub(crate) fn offset_at_deletion(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        self.read(topic, |deletion| deletion.offsets.get(group)?.get(&queue_id).copied())
+    }
+
     /// Returns the offset that a consumer group had in a queue when that was deleted, unless it has begun the new queue.
     pub(crate) fn old_offset(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
-        let offset = self.read(topic, |deletion| deletion.offsets.get(group)?.get(&queue_id).copied())?;
+        let offset = self.offset_at_deletion(group, topic, queue_id)?;
         self.awaits(OffsetHolder::whole_group(group, topic, queue_id)).then_some(offset)
     }
 
@@ -327,6 +355,12 @@ impl RecentDeletions {
         drop(unwritten);
         // The mark may have moved into the table in the meantime.
         is_awaited && self.missing_mark(holder).is_some()
+    }
+
+    /// Returns true if a holder was marked, and its deletion is still watched.
+    pub(crate) fn has_mark(&self, holder: OffsetHolder<'_>) -> bool {
+        self.read(holder.topic, |deletion| deletion.begun.as_ref().map(drop)).is_some()
+            && !self.awaits(holder)
     }
 
     /// Notes that a holder has begun the present queue.

@@ -3,6 +3,7 @@
 use raftmq_api::language::Translated;
 use raftmq_api::tr;
 use raftmq_api::tr_all;
+use raftmq_broker::state::Reshaped;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -134,6 +135,21 @@ impl Job {
         match self {
             Self::Reshape(reshape, _) | Self::HandOver(reshape) => Some(&reshape.aim),
             Self::Trim { .. } => None,
+        }
+    }
+
+    pub(super) fn switches(&self, name: &str) -> bool {
+        let Self::Reshape(reshape, _) = self else { return false };
+        !matches!(reshape.topics(), Topics::One(topic) if topic != name)
+    }
+
+    /// Returns the topics of a broker group whose producers this job sends to new queues.
+    pub(super) fn switched_on(&self, broker: &str) -> Option<Reshaped> {
+        let Self::Reshape(reshape, Phase::Switch) = self else { return None };
+        match &reshape.aim {
+            Aim::Resize { topic, .. } | Aim::Spread { topic, .. } => Some(Reshaped::Topic(topic.clone())),
+            Aim::Bequeath { heir, .. } => (heir == broker).then_some(Reshaped::ClosedTopics),
+            Aim::Leave(_) => None,
         }
     }
 

@@ -14,7 +14,7 @@ use raftmq_raft::DesiredRole;
 
 use super::job::{Job, JobReport};
 use super::membership::{Membership, Memberships};
-use super::record::{Change, GroupRecord, GroupTask, Layout, Task};
+use super::record::{Change, GroupRecord, GroupTask, Layout, Step, Task};
 
 /// A request to the leader of a broker group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub(crate) struct Memory {
     pub(crate) failures: BTreeMap<String, String>,
     /// The job that is running.
     pub(crate) job: Option<RunningJob>,
+    /// The job that was running before this node took over, by the index of its step, and for how long at least.
+    head_start: Option<(usize, Duration)>,
 }
 
 #[derive(Debug)]
@@ -52,13 +54,20 @@ pub(crate) struct RunningJob {
 const PATIENCE: Duration = Duration::from_secs(15);
 
 impl Memory {
+    /// Returns the memory of a node that has watched the job of this step run for some time.
+    pub(crate) fn after_watching(step: usize, time: Duration) -> Self {
+        Self { head_start: Some((step, time)), ..Self::default() }
+    }
+
     /// Takes one round of the job that is the step with this index.
     fn take_job(&mut self, change: &Change, step: usize, job: &Job, now: Duration) -> Verdict {
         self.job.take_if(|running| running.step != step);
         let running = self.job.get_or_insert(RunningJob { step, began: now, due: None, report: None });
         let wait = job.wait();
         let seconds = wait.as_ref().map_or(0, |(seconds, _)| *seconds);
-        let start = running.began + Duration::from_secs(seconds);
+        let waited =
+            self.head_start.filter(|(watched, _)| *watched == step).map_or(Duration::ZERO, |(_, time)| time);
+        let start = running.began + Duration::from_secs(seconds).saturating_sub(waited);
         let follows_done_step =
             step.checked_sub(1).is_some_and(|before| change.steps[before].state == StepState::Done);
         let is_hopeless = matches!(running.report, Some(JobReport::Failed(_))) && now > start + PATIENCE;
@@ -101,6 +110,13 @@ enum Verdict {
 use Verdict::{Acts, Ends, Waits};
 
 impl Layout {
+    /// Returns the id of the running change, and the index of its job that has begun.
+    pub(crate) fn running_job(&self) -> Option<(u64, usize)> {
+        let change = self.running_change()?;
+        let is_running = |step: &Step| matches!(step.task, Task::Job(_)) && step.state == StepState::Running;
+        Some((change.id, change.steps.iter().position(is_running)?))
+    }
+
     /// Returns the broker groups whose reports the next round needs.
     pub(crate) fn changing_groups(&self) -> BTreeSet<&str> {
         let steps = self.running_change().into_iter().flat_map(|change| &change.steps);
@@ -330,4 +346,26 @@ fn lead(membership: &Membership, node: u64) -> Verdict {
         return Ends(StepState::Done);
     }
     Acts(Action::TransferTo(node), tr_all!("layout-wait-leader-transfer", node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::job::{Aim, Phase, Reshape};
+
+    #[test]
+    fn new_leader_waits_only_for_the_rest_of_the_time_that_it_has_watched() {
+        let reshape = Reshape { id: 1, aim: Aim::Leave("b".into()), brokers: [].into(), keeps_order: true };
+        let job = Job::Reshape(reshape, Phase::Close { wait_seconds: 40 });
+        let change =
+            Change { id: 1, title: Translated::Same(String::new()), steps: Vec::new(), is_cancelled: false };
+        for (watched_step, expected) in [(0, 15), (1, 40)] {
+            let mut memory = Memory::after_watching(watched_step, Duration::from_secs(25));
+            let due = (0..60).find(|second| {
+                memory.take_job(&change, 0, &job, Duration::from_secs(*second));
+                memory.job.as_ref().unwrap().due.is_some()
+            });
+            assert_eq!(due, Some(expected));
+        }
+    }
 }

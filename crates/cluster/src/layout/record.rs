@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftmq_api::StepState;
 use raftmq_api::language::Translated;
 use raftmq_api::tr;
+use raftmq_broker::state::Reshaped;
 use raftmq_raft::GroupId;
 use serde::{Deserialize, Serialize};
 
@@ -290,8 +291,23 @@ impl Layout {
         })
     }
 
-    pub fn is_spreading(&self, name: &str) -> bool {
-        self.aims().any(|aim| matches!(aim, Aim::Spread { topic, .. } if topic == name))
+    pub(crate) fn reshaped_on(&self, broker: &str) -> Reshaped {
+        if self.retiring_group() == Some(broker) {
+            return Reshaped::Everything;
+        }
+        let mut jobs = self.unfinished_tasks().filter_map(|task| match task {
+            Task::Job(job) => job.switched_on(broker),
+            _ => None,
+        });
+        jobs.next().unwrap_or_default()
+    }
+
+    /// Returns true while the producers of a topic may have to move to other queues. A retirement can concern any topic.
+    pub fn is_switching(&self, name: &str) -> bool {
+        self.unfinished_tasks().any(|task| match task {
+            Task::Job(job) => job.switches(name),
+            _ => false,
+        })
     }
 
     /// Returns the broker groups that may have queues of a topic. After a restore, they include those that have not answered yet.

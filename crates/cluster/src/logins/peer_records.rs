@@ -122,7 +122,12 @@ impl PeerUserRecords {
         let knows_all = !is_restored || leaders.values().any(|has_confirmed_users| *has_confirmed_users);
         let is_unconfirmed = |name: &str| {
             self.restored_ms(peers, name).is_some_and(|since| {
-                peers.unmerged(&self.set, name, since).iter().any(|peer| !leaders.contains_key(peer.as_str()))
+                // Until some leader answers, the records may come from a log that is only partly applied.
+                leaders.is_empty()
+                    || peers
+                        .unmerged(&self.set, name, since)
+                        .iter()
+                        .any(|peer| !leaders.contains_key(peer.as_str()))
             })
         };
         Hearing {

@@ -123,13 +123,9 @@ impl<'a> Peers<'a> {
 
     /// Returns the broker groups that should be running, whether or not a name server lists them.
     pub(crate) fn expected(&self, set: &RecordSet) -> BTreeSet<String> {
-        let layout = self.brokers.node.layout();
-        let is_retired = |name: &str| {
-            layout.iter().filter_map(|layout| layout.groups.get(name)).any(|group| group.is_retired)
-        };
         let services = roster::services(set, self.copied_ms.unwrap_or(0)).into_iter();
         services
-            .filter(|(name, is_in_service)| *is_in_service && !is_retired(name))
+            .filter(|(name, is_in_service)| *is_in_service && !self.brokers.node.is_retired(name))
             .map(|(name, _)| name)
             .collect()
     }
@@ -137,6 +133,13 @@ impl<'a> Peers<'a> {
     /// Returns the expected broker groups whose records `broker` has not merged since the time of its restore.
     pub(crate) fn unmerged(&self, set: &RecordSet, broker: &str, restored_ms: u64) -> BTreeSet<String> {
         let mut names = self.expected(set);
+        // The backup may be older than the first report of an added broker group.
+        let is_new = |name: &String| {
+            roster::seeded_generation(set, name).is_some()
+                && roster::is_in_service(set, name).is_none()
+                && !self.brokers.node.is_retired(name)
+        };
+        names.extend(roster::names(set).into_iter().filter(|name| self.copied_ms.is_none() && is_new(name)));
         names.retain(|name| name != broker && !roster::has_merged_since(set, broker, name, restored_ms));
         names
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::state::{Barrier, RoutePhase, Stage};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use crate::brokers::{Brokers, Directory};
 use crate::call::{Call, PhaseQuery};
@@ -25,13 +25,13 @@ const FIRST_LAYOUT_MS: u64 = 60_000;
 /// Runs until the future is dropped.
 pub(crate) async fn lift_barriers(brokers: &Brokers) {
     let node = &brokers.node;
+    let mut layouts = node.layout.subscribe();
     loop {
         let began = Instant::now();
         let mut is_idle = true;
         for leader in brokers.all_running() {
-            let is_retiring =
-                node.layout().is_some_and(|layout| layout.retiring_group() == Some(leader.name()));
-            leader.replica().set_retiring(is_retiring);
+            let reshaped = node.layout().map(|layout| layout.reshaped_on(leader.name()));
+            leader.replica().set_reshaped(reshaped.unwrap_or_default());
             let barriers = leader.state().barriers.all();
             if (!barriers.is_empty() || leader.state().handover.change().is_some()) && leader.is_leader() {
                 is_idle = false;
@@ -42,7 +42,8 @@ pub(crate) async fn lift_barriers(brokers: &Brokers) {
             }
         }
         let pause = (began.elapsed() * PAUSE_FACTOR).clamp(ROUND_INTERVAL, PAUSE_MAX);
-        sleep(if is_idle { node.world.clock.until_next_tick(IDLE_INTERVAL) } else { pause }).await;
+        let pause = if is_idle { node.world.clock.until_next_tick(IDLE_INTERVAL) } else { pause };
+        drop(timeout(pause, layouts.changed()).await);
     }
 }
 

@@ -29,16 +29,26 @@ pub(crate) async fn control(brokers: &Brokers, reconcilers: &Reconcilers) {
         }
     }
     let mut run = None;
+    let mut watched: Option<WatchedJob> = None;
     loop {
         let name =
             layouts.borrow_and_update().as_ref().map(|layout| layout.first_group.clone()).unwrap_or_default();
+        let job = layouts.borrow().as_ref().and_then(|layout| layout.running_job());
+        if job != watched.map(|known| (known.change, known.step)) {
+            watched = job.map(|(change, step)| WatchedJob { change, step, since: Instant::now() });
+        }
         let leader = brokers.running(&name).filter(|member| member.is_leader());
         match leader.and_then(|leader| Some((leader.layout().ok()??, leader))) {
             Some((layout, leader)) => {
                 let first_group = FirstGroup::named(brokers, name).await;
-                if let Err(problem) =
-                    Box::pin(take_round(&first_group, &reconcilers.of(brokers, &leader), layout, &mut run))
-                        .await
+                if let Err(problem) = Box::pin(take_round(
+                    &first_group,
+                    &reconcilers.of(brokers, &leader),
+                    layout,
+                    watched,
+                    &mut run,
+                ))
+                .await
                 {
                     tracing::debug!(%problem, "the layout cannot be changed now; this is tried again");
                 }
@@ -72,6 +82,14 @@ async fn record_nodes_of_settings(brokers: &Brokers) -> Result<(), Problem> {
     }
 }
 
+/// Every node times the running job by its own clock, so that a new leader does not begin the job's wait again.
+#[derive(Clone, Copy)]
+struct WatchedJob {
+    change: u64,
+    step: usize,
+    since: Instant,
+}
+
 /// The rounds that this node has taken for one change, without a break.
 struct Run {
     change: u64,
@@ -83,6 +101,7 @@ async fn take_round(
     first_group: &FirstGroup<'_>,
     reconciler: &Reconciler<'_>,
     stored: Layout,
+    watched: Option<WatchedJob>,
     run: &mut Option<Run>,
 ) -> Result<(), Problem> {
     let mut layout = stored.clone();
@@ -92,7 +111,12 @@ async fn take_round(
         return store_if_changed(first_group, &stored, layout).await;
     };
     run.take_if(|run| run.change != change);
-    let run = run.get_or_insert_with(|| Run { change, began: Instant::now(), memory: Memory::default() });
+    let run = run.get_or_insert_with(|| {
+        let memory = watched
+            .filter(|job| job.change == change)
+            .map(|job| Memory::after_watching(job.step, job.since.elapsed()));
+        Run { change, began: Instant::now(), memory: memory.unwrap_or_default() }
+    });
     let memberships = first_group.memberships(stored.changing_groups()).await;
     let actions = layout.advance(&memberships, &mut run.memory, run.began.elapsed());
     store_if_changed(first_group, &stored, layout).await?;

@@ -1,6 +1,7 @@
 //! Reads and stores the layout, and asks the broker groups and the nodes for their state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -53,6 +54,17 @@ impl<'a> FirstGroup<'a> {
     pub(super) async fn read(&self) -> Result<Option<Layout>, Problem> {
         let call = Call::Layout { needs_leader: true, known_kv: None };
         Ok(self.call::<LayoutAnswer>(&self.name, &call).await?.layout)
+    }
+
+    /// Returns this node's copy of the layout, which is brought up to date first if the first broker group has a leader.
+    pub async fn newest_layout(brokers: &'a Brokers) -> Option<Arc<Layout>> {
+        let node = &brokers.node;
+        if node.layout().is_some()
+            && let Ok(Some(layout)) = Self::find(brokers).await.read().await
+        {
+            node.publish_layout(layout);
+        }
+        node.layout()
     }
 
     /// Returns the revision that follows the one of `layout`.

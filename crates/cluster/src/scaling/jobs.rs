@@ -8,7 +8,7 @@ use raftmq_api::language::Translated;
 use raftmq_api::text::quoted;
 use raftmq_api::tr_all;
 use raftmq_api::{ChangeTopic, Problem, TopicPermission};
-use raftmq_broker::state::{HandoverCommand, Stage};
+use raftmq_broker::state::{BroadcasterKey, HandoverCommand, Stage};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -244,6 +244,11 @@ fn consumption_by(laggard: &Laggard, broker: &str) -> Translated {
         }
         Laggard::UnprovenBroadcaster { group, client_id } => {
             tr_all!("layout-wait-broadcaster-restart", consumer = quoted(client_id), group, broker)
+        }
+        Laggard::StoppedBroadcaster { group, client_id }
+            if let Some(peer) = BroadcasterKey::peer_of(client_id) =>
+        {
+            tr_all!("layout-wait-unnamed-broadcaster", address = peer.ip().to_string(), group, broker)
         }
         Laggard::StoppedBroadcaster { group, client_id } => {
             tr_all!("layout-wait-stopped-broadcaster", consumer = quoted(client_id), group, broker)

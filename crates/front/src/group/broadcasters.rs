@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use raftmq_broker::BroadcastReader;
 use raftmq_broker::counters::pullers::LastPull;
-use raftmq_broker::state::Topic;
-use raftmq_broker::{BroadcastReader, ForgetfulConsumer};
+use raftmq_broker::state::{BroadcastPlaces, BroadcasterKey, Topic};
 use raftmq_remoting::Command;
-use raftmq_remoting::body::{MessageQueue, RunningProperties, RunningQueues};
+use raftmq_remoting::body::{MessageQueue, RunningQueues, RunningSettings};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::fastjson;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::group_context::GroupContext;
 use crate::limits::CONSUMER_STATUS_CALLS_MAX;
@@ -22,11 +22,9 @@ use crate::network::calls::running_info_request;
 use crate::network::client_connection::ClientConnection;
 
 /// All consumers together get this long to answer, which is less than another node waits for the result.
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+pub(super) const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// A consumer has pulled all its queues this long after its start. Clients rebalance every 20 s.
 const START_MS_MAX: u64 = 30_000;
-/// Clients save their own offsets at the same interval.
-const PLACE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BroadcastProgress {
@@ -59,7 +57,8 @@ impl GroupContext {
         };
         let deadline = Instant::now() + ANSWER_TIME;
         let readers = self.broker.broadcast_readers(topics).into_iter();
-        let checks: Vec<_> = readers.map(|reader| check(reader, &is_closed, deadline)).collect();
+        let checks: Vec<_> =
+            readers.map(|reader| check(reader, &self.state.broadcast_places, &is_closed, deadline)).collect();
         let mut results = stream::iter(checks).buffer_unordered(CONSUMER_STATUS_CALLS_MAX);
         let mut progress = BTreeMap::new();
         while let Some((name, own)) = results.next().await {
@@ -75,6 +74,7 @@ impl GroupContext {
 /// finished only if it has pulled all closed queues to their ends.
 async fn check(
     BroadcastReader { group, client, is_behind, pulls, unseen }: BroadcastReader<ClientConnection>,
+    places: &BroadcastPlaces,
     is_closed: &(impl Fn(&MessageQueue) -> bool + Sync),
     deadline: Instant,
 ) -> (BroadcasterName, BroadcastProgress) {
@@ -86,83 +86,59 @@ async fn check(
     let Ok(Ok(answer)) = timeout_at(deadline, call).await else { return (name, BroadcastProgress::Behind) };
     let is_unseen =
         |queue: &MessageQueue| unseen.contains(&(queue.topic.clone(), queue.queue_id.cast_unsigned()));
-    let progress = match has_finished(&answer, is_closed, is_unseen) {
-        Some(true) => BroadcastProgress::Finished,
-        None if unseen.is_empty() && may_hide_messages(&answer, &pulls) => BroadcastProgress::Unproven,
-        None if unseen.is_empty() => BroadcastProgress::Finished,
+    let progress_in = |queue: &MessageQueue, committed: i64| {
+        let queue_id = queue.queue_id.cast_unsigned();
+        let pull = pulls.get(&(queue.topic.clone(), queue_id)).filter(|_| is_closed(queue))?;
+        let key = BroadcasterKey { group: &name.group, topic: Some(&queue.topic), client_id: &client.id };
+        let start = || places.offset(key, queue_id).map_or(pull.lowest_offset, u64::cast_signed);
+        Some(progress_of_commit(if committed < 0 { start() } else { committed }, pull))
+    };
+    let progress = match report_of(&answer) {
+        Some(RunningQueues { mq_table, properties }) if !mq_table.is_empty() => {
+            let of_queues = mq_table.into_iter().filter_map(|(queue, info)| {
+                if is_closed(&queue) && !info.droped && (info.cached_msg_count != 0 || is_unseen(&queue)) {
+                    return Some(BroadcastProgress::Behind);
+                }
+                progress_in(&queue, info.commit_offset).filter(|_| properties.auto_commit.is_some())
+            });
+            of_queues.min().unwrap_or(BroadcastProgress::Finished)
+        }
+        Some(report) if unseen.is_empty() => match may_hide_messages(&report.properties, pulls.values()) {
+            true => BroadcastProgress::Unproven,
+            false => BroadcastProgress::Finished,
+        },
         _ => BroadcastProgress::Behind,
     };
     (name, progress)
 }
 
+/// The application of a lite pull consumer may need the messages that it has taken from its client until they are committed.
+fn progress_of_commit(committed: i64, pull: &LastPull) -> BroadcastProgress {
+    if committed >= pull.fetched_end {
+        BroadcastProgress::Finished
+    } else if pull.lowest_offset < pull.fetched_end {
+        BroadcastProgress::Behind
+    } else {
+        // It has passed the last messages over an earlier connection, where its filter may have rejected them.
+        BroadcastProgress::Unproven
+    }
+}
+
 /// Before Java 5.2, `DefaultLitePullConsumer` fetches messages in advance, and reports no queues. It surely has none only if it
 /// has fetched none since its start.
-fn may_hide_messages(answer: &Command, pulls: &[LastPull]) -> bool {
-    let settings = fastjson::parse::<RunningProperties>(&answer.body).unwrap_or_default().properties;
-    let started_ms: i64 = settings.started_ms.and_then(|text| text.parse().ok()).unwrap_or(0);
+fn may_hide_messages<'a>(settings: &RunningSettings, pulls: impl IntoIterator<Item = &'a LastPull>) -> bool {
+    let started_ms = settings.start_time_ms().unwrap_or(0);
     let may_have_fetched = |pull: &LastPull| {
-        pull.lowest_offset < pull.offset || pull.time_ms.abs_diff(started_ms) > START_MS_MAX
+        pull.lowest_offset < pull.fetched_end || pull.time_ms.abs_diff(started_ms) > START_MS_MAX
     };
-    settings.auto_commit.is_some() && pulls.iter().any(may_have_fetched)
+    settings.auto_commit.is_some() && pulls.into_iter().any(may_have_fetched)
 }
 
-/// Stores the offsets of the consumers that can lack their own.
-pub(crate) async fn keep_broadcast_places(context: Arc<GroupContext>) {
-    loop {
-        sleep(PLACE_INTERVAL).await;
-        let consumers = context.broker.forgetful_consumers().into_iter();
-        let calls: Vec<_> =
-            consumers.map(|consumer| with_offsets(consumer, &context.config.broker_name)).collect();
-        let consumers: Vec<_> = stream::iter(calls)
-            .buffer_unordered(CONSUMER_STATUS_CALLS_MAX)
-            .flat_map(stream::iter)
-            .collect()
-            .await;
-        if !consumers.is_empty()
-            && let Err(error) = context.broker.store_places(consumers).await
-        {
-            tracing::debug!(%error, "the offsets of broadcasting consumers are stored later");
-        }
-    }
-}
-
-/// Returns `None` if the consumer is silent, or if its application decides itself which offsets to keep.
-async fn with_offsets(
-    mut consumer: ForgetfulConsumer<ClientConnection>,
-    broker: &str,
-) -> Option<ForgetfulConsumer<ClientConnection>> {
-    let request = running_info_request(&consumer.group, &consumer.client.id);
-    let answer = consumer.client.connection.call(request, ANSWER_TIME).await.ok()?;
-    if fastjson::parse::<RunningProperties>(&answer.body).ok()?.properties.auto_commit.as_deref()
-        == Some("false")
-    {
-        return None;
-    }
-    for (queue, info) in fastjson::parse::<RunningQueues>(&answer.body).ok()?.mq_table {
-        if queue.broker_name == broker
-            && let Ok(offset) = info.commit_offset.try_into()
-        {
-            consumer.offsets.insert((queue.topic, queue.queue_id.cast_unsigned()), offset);
-        }
-    }
-    Some(consumer)
-}
-
-/// Returns `None` if the answer lists no queues.
-fn has_finished(
-    answer: &Command,
-    is_closed: impl Fn(&MessageQueue) -> bool,
-    is_unseen: impl Fn(&MessageQueue) -> bool,
-) -> Option<bool> {
-    let body = Some(&answer.body).filter(|_| answer.code == response::SUCCESS)?;
+/// Returns an empty report for a client that makes none, and `None` for one that has to be asked again.
+pub(super) fn report_of(answer: &Command) -> Option<RunningQueues> {
     // Go's client cannot encode its report for some seconds after a statistic has begun.
-    if body.is_empty() {
-        return Some(false);
-    }
-    let queues =
-        Some(fastjson::parse::<RunningQueues>(body).ok()?.mq_table).filter(|queues| !queues.is_empty())?;
-    let mut held = queues.into_iter().filter(|(queue, info)| is_closed(queue) && !info.droped);
-    Some(held.all(|(queue, info)| info.cached_msg_count == 0 && !is_unseen(&queue)))
+    let has_failed = answer.code == response::SUCCESS && answer.body.is_empty();
+    (!has_failed).then(|| fastjson::parse(&answer.body).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -171,9 +147,9 @@ mod tests {
 
     #[test]
     fn empty_report_does_not_count_as_finished() {
-        for (body, expected) in [("", Some(false)), ("{}", None)] {
+        for (body, expected) in [("", None), ("{}", Some(RunningQueues::default()))] {
             let answer = Command::request(response::SUCCESS, Default::default()).with_body(body);
-            assert_eq!(has_finished(&answer, |_| true, |_| false), expected);
+            assert_eq!(report_of(&answer), expected);
         }
     }
 
@@ -183,7 +159,10 @@ mod tests {
             let body =
                 format!(r#"{{"properties":{{"{property}":"1","PROP_CONSUMER_START_TIMESTAMP":"90000"}}}}"#);
             let answer = Command::request(response::SUCCESS, Default::default()).with_body(body);
-            may_hide_messages(&answer, &[LastPull { connection: 1, time_ms, offset: 9, lowest_offset }])
+            may_hide_messages(
+                &report_of(&answer).unwrap().properties,
+                &[LastPull { connection: 1, time_ms, offset: 9, lowest_offset, fetched_end: 9 }],
+            )
         };
         assert!(!hides("autoCommit", 9, 91_000));
         assert!(hides("autoCommit", 8, 91_000));

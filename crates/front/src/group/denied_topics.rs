@@ -19,16 +19,18 @@ pub(crate) fn denied_topics(
     command: &Command,
     queue: &str,
 ) -> DeniedTopics {
+    denied_to(context, channel.peer.ip(), queue, |access| sender_of(context, access, channel, command))
+}
+
+pub(crate) fn sender_of(
+    context: &GroupContext,
+    access: &AccessControl,
+    channel: &Channel,
+    command: &Command,
+) -> Result<Principal, Denial> {
     let is_signed_with = |secret: &str| signature::is_signed_with(command, secret.as_bytes());
-    let source = channel.peer.ip();
-    denied_to(context, source, queue, |access| {
-        access.authenticate(
-            &context.login_users(),
-            source,
-            signature::access_key(command).as_deref(),
-            is_signed_with,
-        )
-    })
+    let name = signature::access_key(command);
+    access.authenticate(&context.login_users(), channel.peer.ip(), name.as_deref(), is_signed_with)
 }
 
 /// `authenticate` is called only if the queue can have the messages of other topics.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use raftmq_broker::Error;
-use raftmq_broker::clients::{Client, Connection, ConsumerData};
+use raftmq_broker::clients::{Client, Connection, ConsumerData, MessageModel};
 use raftmq_broker::names::check_producer_group;
 use raftmq_message::topic::{GROUP_NAME_LEN_MAX, is_retry_queue, is_system_group, validate_topic};
 use raftmq_remoting::body::{HeartbeatData, ProducerData};
@@ -153,12 +153,20 @@ pub(crate) fn join_consumer_group(
     without_subscriptions: bool,
     client: &Client<ClientConnection>,
 ) -> Result<(), Refusal> {
+    let is_new_broadcaster = consumer.consume_settings.model == MessageModel::Broadcasting
+        && context.broker.consumer_id(&consumer.group, client.connection.id()).is_none();
     let effect = context.broker.clients().register_consumer(
         consumer,
         without_subscriptions,
         client,
         context.process.uptime_ms(),
     )?;
+    if is_new_broadcaster {
+        context.late_starts.start_noted.notify_one();
+        if context.late_starts.was_questioned(client.connection.id(), &consumer.group) {
+            context.late_starts.round_wanted.notify_one();
+        }
+    }
     if effect.must_notify_members {
         context.rebalance_notifier.add_groups([consumer.group.clone()]);
     }
@@ -203,10 +211,25 @@ fn check_heartbeat(heartbeat: &Heartbeat) -> Result<(), Refusal> {
 }
 
 /// Removes a client from the groups that the request names.
-pub(crate) fn leave_groups(context: &GroupContext, connection: u64, header: &UnregisterClientHeader) {
+pub(crate) fn leave_groups(
+    context: &GroupContext,
+    connection: &ClientConnection,
+    header: &UnregisterClientHeader,
+) {
     let producer = header.producer_group.as_deref();
     let consumer = header.consumer_group.as_deref();
-    if context.broker.clients().unregister(connection, producer, consumer) {
+    if let Some(group) = consumer {
+        context.late_starts.note_departure(connection.id(), group);
+        if context.late_starts.was_questioned(connection.id(), group)
+            && header.client_id.len() <= CLIENT_ID_LEN_MAX
+        {
+            context.broker.note_clue(group, connection.address(), |clues| {
+                clues.client_id = Some(header.client_id.clone())
+            });
+            context.late_starts.start_noted.notify_one();
+        }
+    }
+    if context.broker.clients().unregister(connection.id(), producer, consumer) {
         context.rebalance_notifier.add_groups(consumer.map(str::to_owned));
     }
 }

@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `body_digests` | digests of the messages that gRPC consumers have got |
-//! | `broadcasters` | the progress of broadcasting consumers |
+//! | `broadcasters`, `place_keeper` | the progress of broadcasting consumers |
 //! | `config` | settings of one broker |
 //! | `dedup`, `producer_groups` | detection of retried sends, and the producer groups at each address |
 //! | `earlier_attempts` | search for the messages that earlier attempts of a send have stored |
@@ -56,6 +56,7 @@ mod metadata;
 pub(crate) mod neighbours;
 pub(crate) mod operator_calls;
 pub(crate) mod other_groups;
+pub(crate) mod place_keeper;
 pub(crate) mod process_context;
 pub(crate) mod producer_groups;
 pub(crate) mod rebalance_notifier;

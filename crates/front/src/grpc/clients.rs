@@ -143,9 +143,10 @@ fn begin_transaction(
             producer_group: dropped,
             consumer_group: None,
         };
-        leave_groups(context, client.id, &header);
+        let connection = ClientConnection::Grpc(client.clone());
+        leave_groups(context, &connection, &header);
         let announcement = Command::request(UNREGISTER_CLIENT, header.to_ext());
-        context.mux_sessions.broadcast(&ClientConnection::Grpc(client.clone()), announcement);
+        context.mux_sessions.broadcast(&connection, announcement);
     }
     register(context, client)
 }

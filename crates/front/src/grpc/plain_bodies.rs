@@ -1,13 +1,13 @@
 //! [`PlainBodies`]: decompresses the bodies of remoting producers for the gRPC clients that cannot.
 //!
 //! The protocol knows only gzip, but these producers use zlib, LZ4 or Zstandard. A Node.js client that meets one such body fails
-//! the whole answer.
+//! the whole answer. A body that is too large without compression is compressed again with gzip.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raftmq_grpc::{pb, records};
-use raftmq_message::compression::decompress_within;
+use raftmq_message::compression::{decompress, decompress_within, gzip};
 use raftmq_message::record::sys_flag;
 use raftmq_message::{RecordIter, RecordView};
 use raftmq_store::LogSlice;
@@ -16,12 +16,26 @@ use super::call::{Call, NODE_LANGUAGE, RUST_LANGUAGE};
 
 /// An answer has this many decompressed bytes at most, so that it fits a frame between two members.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// Node.js refuses a response above 4 MiB, and the properties need some of that.
+const NODE_BODY_BYTES_MAX: usize = (4 << 20) - (128 << 10);
 /// A gRPC producer's gzip has the flag of zlib, and is told from it by these first bytes.
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 struct PlainBody {
     bytes: Bytes,
     md5: [u8; 16],
+    encoding: pb::Encoding,
+}
+
+impl PlainBody {
+    /// Returns `None` if the body fits no answer.
+    fn of(content: Bytes, bytes_max: usize) -> Option<Self> {
+        let (bytes, encoding) = match content.len() > bytes_max {
+            true => (gzip(&content).ok()?, pb::Encoding::Gzip),
+            false => (content, pb::Encoding::Identity),
+        };
+        (bytes.len() <= ANSWER_BYTES_MAX).then(|| Self { md5: md5::compute(&bytes).0, bytes, encoding })
+    }
 }
 
 /// The decompressed bodies of one answer.
@@ -38,11 +52,15 @@ impl PlainBodies {
             "JAVA" => return Self::default(),
             language => ![NODE_LANGUAGE, RUST_LANGUAGE].contains(&language),
         };
+        let is_node = call.metadata.language == NODE_LANGUAGE;
+        let body_bytes_max = if is_node { NODE_BODY_BYTES_MAX } else { ANSWER_BYTES_MAX };
         let is_unreadable = move |record: &RecordView<'_>| {
             let flags = record.sys_flag();
             let is_zlib = [0, sys_flag::COMPRESSION_ZLIB].contains(&(flags & sys_flag::COMPRESSION_MASK));
-            flags & sys_flag::COMPRESSED != 0
-                && !(is_zlib && (reads_zlib || record.body().starts_with(&GZIP_MAGIC)))
+            match flags & sys_flag::COMPRESSED {
+                0 => is_node && record.body().len() > body_bytes_max,
+                _ => !(is_zlib && (reads_zlib || record.body().starts_with(&GZIP_MAGIC))),
+            }
         };
         let needed = slices
             .iter()
@@ -54,17 +72,26 @@ impl PlainBodies {
         let job = call.context.run_lookup(move |_| {
             Self::decompress(
                 needed.iter().flat_map(|slice| RecordIter::new(slice).flatten()).filter(is_unreadable),
+                body_bytes_max,
             )
         });
         Box::pin(call.outlet.account.run_job(job)).await.unwrap_or_default()
     }
 
-    fn decompress<'a>(records: impl Iterator<Item = RecordView<'a>>) -> Self {
+    fn decompress<'a>(records: impl Iterator<Item = RecordView<'a>>, body_bytes_max: usize) -> Self {
         let mut bodies = Self::default();
         let mut bytes_left = ANSWER_BYTES_MAX;
         for record in records {
-            let Ok(bytes) = decompress_within(record.sys_flag(), record.body(), bytes_left) else {
-                if bytes_left < ANSWER_BYTES_MAX {
+            let is_first = bytes_left == ANSWER_BYTES_MAX;
+            let content = match is_first {
+                _ if record.sys_flag() & sys_flag::COMPRESSED == 0 => {
+                    Ok(Bytes::copy_from_slice(record.body()))
+                }
+                true => decompress(record.sys_flag(), record.body()),
+                false => decompress_within(record.sys_flag(), record.body(), bytes_left),
+            };
+            let Ok(content) = content else {
+                if !is_first {
                     bodies.end = Some(record.physical_offset());
                     break;
                 }
@@ -72,10 +99,10 @@ impl PlainBodies {
                 bytes_left = 0;
                 continue;
             };
-            bytes_left -= bytes.len();
-            bodies
-                .by_physical_offset
-                .insert(record.physical_offset(), PlainBody { md5: md5::compute(&bytes).0, bytes });
+            bytes_left = bytes_left.saturating_sub(content.len());
+            if let Some(body) = PlainBody::of(content, body_bytes_max) {
+                bodies.by_physical_offset.insert(record.physical_offset(), body);
+            }
         }
         bodies
     }
@@ -93,11 +120,12 @@ impl PlainBodies {
         record: &RecordView<'_>,
         topic: &str,
     ) -> pb::Message {
-        let Some(PlainBody { bytes, md5 }) = self.by_physical_offset.get(&record.physical_offset()) else {
+        let Some(PlainBody { bytes, md5, encoding }) = self.by_physical_offset.get(&record.physical_offset())
+        else {
             return records::message_of(stored, record, topic, &call.context.body_digests.md5_of(record));
         };
         let mut message = records::message_of(stored, record, topic, md5);
-        message.system_properties.get_or_insert_default().set_body_encoding(pb::Encoding::Identity);
+        message.system_properties.get_or_insert_default().set_body_encoding(*encoding);
         pb::Message { body: bytes.clone(), ..message }
     }
 }

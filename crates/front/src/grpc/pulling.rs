@@ -4,6 +4,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftmq_broker::Error;
 use raftmq_broker::consume::offsets::CommitOutcome;
+use raftmq_broker::consume::old_offsets::{PullClient, Requester};
 use raftmq_broker::consume::pull::{
     PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult,
 };
@@ -63,6 +64,7 @@ pub(super) async fn pull(call: &Call, request: &pb::PullMessageRequest) -> CallR
     let filter = request.filter_expression.as_ref();
     let pull = PullRequest {
         repeats_below: 0,
+        client: PullClient::Ordinary,
         connection: call.connection_id,
         group: call.consumer_group(name_of(&request.group), topic).await?,
         topic,
@@ -144,9 +146,14 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
     let offset = u64::try_from(request.offset)
         .map_err(|_| Failure::new(Code::IllegalOffset, "the offset must not be negative"))?;
     let group = call.consumer_group(name_of(&request.group), topic).await?;
-    if let CommitOutcome::Pending =
-        call.context.broker.commit_offset(call.connection_id, &group.name, topic, queue_id, offset)?
-    {
+    if let CommitOutcome::Pending = call.context.broker.commit_offset(
+        Requester::Anyone,
+        call.connection_id,
+        &group.name,
+        topic,
+        queue_id,
+        offset,
+    )? {
         offsets
             .request_flush()?
             .await

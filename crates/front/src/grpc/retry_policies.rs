@@ -17,6 +17,8 @@ const RETRY_DELAYS: [i64; 18] =
     [1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1200, 1800, 3600, 7200];
 /// The Python client reads only lists of delays, and only their whole seconds.
 const PYTHON_LANGUAGE: &str = "PYTHON";
+/// This release of the Node.js client takes the seconds of its policy for milliseconds.
+const NODE_THAT_MISREADS_DELAYS: &str = "1.0.8";
 /// Any exponential policy that grows has reached its longest delay after this many retries.
 const EXPONENTIAL_STEPS_MAX: usize = 64;
 
@@ -75,8 +77,8 @@ fn delays_ms_of(group: &SubscriptionGroup) -> Vec<i64> {
     listed.unwrap_or_else(|| RETRY_DELAYS.map(|seconds| seconds * 1000).into())
 }
 
-/// Returns the delay of a retry that Node.js's push consumer means. Release 1.0.8 takes the seconds of its policy for
-/// milliseconds, and its version does not tell it from a corrected one. So a delay that the policy has stays as it is.
+/// Returns the delay of a retry that Node.js's push consumer means. Any release may misread its policy like
+/// [`NODE_THAT_MISREADS_DELAYS`], so only a delay that the policy has stays as it is.
 pub(super) fn delay_meant_by_node_client(group: &SubscriptionGroup, asked: Duration) -> Duration {
     let policy = Backoff::of_node_client(group);
     let misread = Backoff { initial_ms: policy.initial_ms / 1000, max_ms: policy.max_ms / 1000, ..policy };
@@ -84,8 +86,8 @@ pub(super) fn delay_meant_by_node_client(group: &SubscriptionGroup, asked: Durat
     if has(misread) && !has(policy) { asked * 1000 } else { asked }
 }
 
-/// Returns a group's policy in a form that the client of this language reads.
-pub(super) fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::RetryPolicy {
+/// Returns a group's policy in a form that the client of this language and version reads.
+pub(super) fn retry_policy_of(group: &SubscriptionGroup, language: &str, version: &str) -> pb::RetryPolicy {
     let growth = Backoff::of_group(group);
     let delays_ms = delays_ms_of(group);
     let list_rounded_to = |unit_ms: i64| {
@@ -94,6 +96,16 @@ pub(super) fn retry_policy_of(group: &SubscriptionGroup, language: &str) -> pb::
     };
     let strategy = match (language, growth) {
         (PYTHON_LANGUAGE, _) => list_rounded_to(1000),
+        // An orderly consumer waits by itself, so its delays cannot be corrected afterwards.
+        (NODE_LANGUAGE, _) if group.consume_message_orderly && version == NODE_THAT_MISREADS_DELAYS => {
+            let Backoff { initial_ms, max_ms, multiplier } = Backoff::of_node_client(group);
+            Backoff {
+                initial_ms: initial_ms.saturating_mul(1000),
+                max_ms: max_ms.saturating_mul(1000),
+                multiplier,
+            }
+            .strategy()
+        }
         (_, Some(growth)) => growth.strategy(),
         // This client ignores a policy with a list of delays, and would then make only one attempt.
         (NODE_LANGUAGE, None) => Backoff::of_node_client(group).strategy(),
@@ -121,9 +133,20 @@ mod tests {
             group.retry_policy.exponential = Some(growth);
             let next = seconds.iter().map(|seconds| duration_of_ms(seconds * 1000)).collect();
             let list = Strategy::CustomizedBackoff(pb::CustomizedBackoff { next });
-            assert_eq!(retry_policy_of(&group, "PYTHON").strategy, Some(list), "{growth:?}");
+            assert_eq!(retry_policy_of(&group, "PYTHON", "").strategy, Some(list), "{growth:?}");
             let backoff = Backoff { initial_ms: growth.0, max_ms: growth.1, multiplier: growth.2 };
-            assert_eq!(retry_policy_of(&group, "JAVA").strategy, Some(backoff.strategy()));
+            assert_eq!(retry_policy_of(&group, "JAVA", "").strategy, Some(backoff.strategy()));
+        }
+    }
+
+    #[test]
+    fn orderly_node_client_gets_the_delays_in_the_unit_that_it_reads() {
+        for (consume_message_orderly, version, factor) in
+            [(true, "1.0.8", 1000), (true, "1.0.9", 1), (false, "1.0.8", 1)]
+        {
+            let group = SubscriptionGroup { consume_message_orderly, ..SubscriptionGroup::new("G") };
+            let backoff = Backoff { initial_ms: 1000 * factor, max_ms: 7_200_000 * factor, multiplier: 2 };
+            assert_eq!(retry_policy_of(&group, NODE_LANGUAGE, version).strategy, Some(backoff.strategy()));
         }
     }
 }

@@ -204,7 +204,10 @@ impl Telemetry {
         let batch_size = if takes_large_answers { PUSH_MESSAGES_MAX } else { POP_MESSAGES_MAX };
         subscription.receive_batch_size = Some(batch_size as i32);
         subscription.long_polling_timeout = Some(duration_of(GRPC_POLL_TIME));
-        Ok((client, retry_policy_of(&group, &self.call.metadata.language)))
+        Ok((
+            client,
+            retry_policy_of(&group, &self.call.metadata.language, &self.call.metadata.client_version),
+        ))
     }
 
     /// Makes this stream the one over which its client gets commands.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftmq_broker::clients::{Connection, remote_connection_id};
+use raftmq_broker::clients::{Connection, id_at_accepting_broker, remote_connection_id};
 use raftmq_remoting::{Command, Ext};
 
 use crate::network::calls::CallError;
@@ -43,6 +43,17 @@ pub(crate) struct RemoteClient {
 }
 
 impl RemoteClient {
+    /// Returns the client whose requests the member at the other end of `mux` forwards over `channel`.
+    pub(super) fn behind(channel: &Channel, mux: Arc<MuxSession>) -> Self {
+        Self {
+            id: channel.id,
+            remote_id: id_at_accepting_broker(channel.id),
+            address: channel.peer,
+            is_grpc: false,
+            mux,
+        }
+    }
+
     /// Returns the client that a command of the member at the other end of `mux` names in its `fields`.
     pub(crate) fn named_in(fields: &Ext, mux_number: u64, mux: &Arc<MuxSession>) -> Option<Self> {
         let remote_id = fields.get(CLIENT_CONNECTION_FIELD)?.parse().ok()?;

@@ -5,13 +5,15 @@
 //! the leader can serve (`forwarding.rs`).
 
 use raftmq_world::hash::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use raftmq_broker::clients::accepting_broker;
 use raftmq_remoting::{Command, Ext};
 use tokio::sync::watch;
 
-use crate::network::client_connection::ClientConnection;
+use crate::network::channel::Channel;
+use crate::network::client_connection::{ClientConnection, RemoteClient};
 use crate::network::mux::MuxSession;
 
 /// Request code between members: a client has disconnected. The value is far outside RocketMQ's range of codes.
@@ -28,6 +30,8 @@ pub(crate) const MISSED_MS_FIELD: &str = "missedMs";
 
 #[derive(Default)]
 pub(crate) struct MuxSessions {
+    /// The sessions that other members have opened, by their connection ids.
+    accepted: Mutex<HashMap<u64, Weak<MuxSession>>>,
     /// Sessions by the other member's node id.
     open: Mutex<HashMap<u64, Arc<MuxSession>>>,
     /// Counts how often a session was added or removed, to notify subscribers.
@@ -59,6 +63,23 @@ impl MuxSessions {
     /// Tells all other members that a client's connection has ended.
     pub(crate) fn broadcast_disconnect(&self, client: &ClientConnection) {
         self.broadcast(client, Command::request(CLIENT_DISCONNECTED, Ext::new()));
+    }
+
+    pub(crate) fn add_accepted(&self, number: u64, mux: &Arc<MuxSession>) {
+        let mut accepted = self.accepted.lock();
+        accepted.retain(|_, mux| mux.strong_count() > 0);
+        accepted.insert(number, Arc::downgrade(mux));
+    }
+
+    /// Returns the way to the client whose requests arrive over a channel, whether or not it has registered.
+    pub(crate) fn client_of(&self, channel: &Arc<Channel>) -> Option<ClientConnection> {
+        Some(match accepting_broker(channel.id) {
+            0 => ClientConnection::Local(channel.clone()),
+            link => ClientConnection::Remote(RemoteClient::behind(
+                channel,
+                self.accepted.lock().get(&link)?.upgrade()?,
+            )),
+        })
     }
 
     /// Ends all sessions at once, so that the other members are told nothing more.

@@ -133,13 +133,18 @@ impl Authorization<'_> {
                 let reader = groups.next().unwrap_or_default();
                 require(Need::group(&reader, actions))?;
                 groups.try_for_each(|group| require(Need::group(&group, actions)))?;
-                // The destination of a copy gets the retries of the source.
+                // The destination of a copy gets the retries of the source and of its lanes.
                 let reading = Actions::of(&[Action::Sub, Action::Get]);
                 if command.code == request::CLONE_GROUP_OFFSET
                     && let Some((source, destination)) = ext.get("srcGroup").zip(ext.get("destGroup"))
                     && require(Need::group(&destination, reading)).is_ok()
                 {
                     require(Need::group(&source, reading))?;
+                    state
+                        .groups
+                        .lanes_of(&source)
+                        .iter()
+                        .try_for_each(|lane| require(Need::group(&lane.name, reading)))?;
                 }
                 if resource == ProtectedResource::GroupAndTopic {
                     let lists = ["topic", "topicList"].map(|field| ext.get(field).unwrap_or_default());

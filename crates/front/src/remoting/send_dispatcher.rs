@@ -8,7 +8,7 @@ use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{SendBackHeader, SendHeader};
-use raftmq_remoting::signature::ONE_WAY_FIELD;
+use raftmq_remoting::signature::was_sent_one_way;
 use raftmq_world::Mutation;
 use raftmq_world::hash::hash_of;
 
@@ -143,8 +143,7 @@ impl SendDispatcher {
         let send = convert_send(&header, &command.body, self.channel.peer);
         let encoded = self.context.broker.send_encoder().encode_send(&mut self.topic, &send, records)?;
         // Clients do not retry one-way sends, so these are never duplicates.
-        let is_oneway = || command.is_oneway() || command.ext.get(ONE_WAY_FIELD).is_some();
-        if encoded.may_be_duplicate && !is_oneway() && !Mutation::StoreEveryTry.is_on() {
+        if encoded.may_be_duplicate && !was_sent_one_way(command) && !Mutation::StoreEveryTry.is_on() {
             return Err(SendRejection::PossibleDuplicate(records.split_off(start), encoded));
         }
         sends.add(&self.context, &self.channel, command, false, &encoded, start);

@@ -95,8 +95,8 @@ async fn group_gets_all_messages_of_queue_that_was_added_while_it_was_away() {
     f.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn added_topic_starts_where_its_own_subscribers_ask() {
+/// Queue 1 of topic T has an expired message and a stored one.
+async fn with_old_queue() -> (Fixture, Client) {
     let f = Fixture::start().await;
     let mut producer = f.client().await;
     let broker = &f.broker.context.broker;
@@ -111,7 +111,25 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     send_to(&mut producer, 1).await;
     let stored_ms = f.group.clock().now_ms();
     f.wait_until(|f| f.group.clock().now_ms() > stored_ms + 50).await;
+    (f, producer)
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_consumer_that_takes_its_queues_late_gets_the_messages_since_its_heartbeat() {
+    let (f, mut producer) = with_old_queue().await;
+    let mut client = f.client().await;
+    client.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
+    let subscribed_ms = f.group.clock().now_ms();
+    f.wait_until(|f| f.group.clock().now_ms() > subscribed_ms + 50).await;
+    send_to(&mut producer, 1).await;
+    assert_eq!(first_offset(&mut client, "G").await, Some(2));
+    f.wait_until(|f| f.state.offsets.get("G", "T", 1) == Some(2)).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn added_topic_starts_where_its_own_subscribers_ask() {
+    let (f, mut producer) = with_old_queue().await;
     let deploy = async |group, consume_from_where, consume_type| {
         let mut new = f.client().await;
         let added = consumer(group, &[("T", "*", 0), ("U", "*", 0)]);

@@ -27,6 +27,7 @@ pub(super) async fn store_topic(broker: &Broker<ClientConnection>, topic: Topic)
         sys_flag: Some(topic.sys_flag),
         is_ordered: Some(topic.order),
         filter_type: Some(topic.filter_type),
+        is_coordinated: false,
     };
     broker.topics().change_topic(&change).await
 }

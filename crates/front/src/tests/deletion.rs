@@ -11,7 +11,7 @@ fn request_with_fields<'a>(code: i32, ext: impl IntoIterator<Item = (&'a str, &'
     Command::request(code, ext.into_iter().collect())
 }
 
-fn create_topic_request() -> Command {
+pub(super) fn create_topic_request() -> Command {
     let header = CreateTopicHeader {
         topic: "T".into(),
         default_topic: Some("TBW102".into()),
@@ -31,7 +31,7 @@ fn delete_topic_request() -> Command {
 }
 
 /// Returns a request with this code about group G's offset in queue 0 of topic T. `commit` is the offset to commit, if any.
-fn offset_request(code: i32, commit: Option<&str>) -> Command {
+pub(super) fn offset_request(code: i32, commit: Option<&str>) -> Command {
     let of = [("consumerGroup", "G"), ("topic", "T"), ("queueId", "0"), ("setZeroIfNotFound", "false")];
     request_with_fields(code, of.into_iter().chain(commit.map(|offset| ("commitOffset", offset))))
 }
@@ -59,7 +59,7 @@ async fn send_and_get_offset(client: &mut Client, body: &'static str) -> i64 {
 }
 
 /// Returns the end of the queue. The answer waits until all acknowledged messages are visible, which a pull does not.
-async fn max_offset(client: &mut Client) -> i64 {
+pub(super) async fn max_offset(client: &mut Client) -> i64 {
     client.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await
 }
 
@@ -427,5 +427,192 @@ async fn queue_without_sends_is_in_use_until_each_broadcasting_consumer_has_read
     }
     let (finished, ()) = tokio::join!(biased; finished(), report(&mut fast, 0));
     assert_eq!(finished, [true, false], "a silent consumer may still have messages");
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcaster_that_cannot_save_a_reset_is_redirected_and_stays_doubted() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(put_group_with_reader("G", 0)).await;
+    for request in [create_topic_request(), delete_topic_request(), create_topic_request()] {
+        client.call_ok(request).await;
+    }
+    for _ in 0..3 {
+        send_and_get_offset(&mut client, "new").await;
+    }
+    assert_eq!(max_offset(&mut client).await, 3);
+    let from = |offset| pull("T", offset, 0, "*");
+    let mut old = broadcaster(&f, "old").await;
+    assert_eq!(moved_to(&old.call(from(2)).await), 0);
+    let again = old.call(from(2)).await;
+    assert_eq!(
+        (again.code, again.ext.get_i64("nextBeginOffset").unwrap()),
+        (response::PULL_RETRY_IMMEDIATELY, Some(0))
+    );
+    for offset in [0, 2] {
+        old.call_ok(from(offset)).await;
+    }
+    // A later connection shows a valid offset, while the client's file still has the old one.
+    broadcaster(&f, "old").await.call_ok(from(0)).await;
+    f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
+    let f = f.restart().await;
+    broadcaster(&f, "old").await.call_ok(from(1)).await;
+    assert_eq!(moved_to(&broadcaster(&f, "old").await.call(from(2)).await), 0);
+    f.stop().await;
+}
+
+fn commit(offset: &str) -> Command {
+    offset_request(request::UPDATE_CONSUMER_OFFSET, Some(offset))
+}
+
+pub(super) fn lite_pull(offset: i64, subscription: &str) -> Command {
+    let mut request = pull("T", offset, 0, subscription);
+    request.ext.set("sysFlag", "20");
+    request
+}
+
+/// The consumer group had offset 3 in the deleted queue, and the new queue has four messages.
+async fn with_recreated_queue() -> (Fixture, Client) {
+    let f = Fixture::start().await;
+    let mut first = f.client().await;
+    for request in [
+        put_group_with_reader("G", 0),
+        create_topic_request(),
+        commit("3"),
+        delete_topic_request(),
+        create_topic_request(),
+    ] {
+        first.call_ok(request).await;
+    }
+    for _ in 0..4 {
+        send_and_get_offset(&mut first, "new").await;
+    }
+    assert_eq!(max_offset(&mut first).await, 4);
+    (f, first)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_commit_of_a_lite_pull_consumer_is_ignored_on_any_connection_until_its_commits_drop() {
+    let (f, mut client) = with_recreated_queue().await;
+    assert_eq!(moved_to(&client.call(lite_pull(3, "*")).await), 0);
+    f.wait_until(|f| !f.state.removals.recent.has_unwritten_marks()).await;
+    let f = f.restart().await;
+    let mut client = f.client().await;
+    client.call_ok(lite_pull(0, "*")).await;
+    for (committed, stored) in [("3", 0), ("3", 0), ("1", 1), ("3", 3)] {
+        client.call_ok(commit(committed)).await;
+        assert_eq!(f.state.offsets.get("G", "T", 0), Some(stored));
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lite_pull_consumer_that_was_sent_back_can_reconnect_without_a_commit() {
+    let (f, mut client) = with_recreated_queue().await;
+    let join = || heartbeat("lite", consumer("G", &[("T", "*", 0)]));
+    client.call_ok(join()).await;
+    assert_eq!(moved_to(&client.call(lite_pull(3, "*")).await), 0);
+    client.call_ok(lite_pull(0, "*")).await;
+    let mut client = f.client().await;
+    for request in [lite_pull(1, "*"), join(), lite_pull(2, "*")] {
+        client.call_ok(request).await;
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lite_broadcaster_has_finished_once_it_has_committed_the_last_message_that_it_got() {
+    use crate::BroadcastProgress::{Behind, Finished, Unproven};
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    client.call_ok(create_topic_request()).await;
+    for tag in ["a", "b"] {
+        let header = SendHeader { properties: format!("TAGS\u{1}{tag}").into(), ..send_header("T") };
+        client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(tag)).await;
+    }
+    assert_eq!(max_offset(&mut client).await, 2);
+    let read_only = [Arc::new(Topic { perm: 4, ..(*f.state.topics.get("T").unwrap()).clone() })];
+    let name = &f.broker.context.config.broker_name;
+    for (start, committed, expected) in [(0, 0, Behind), (0, 1, Finished), (2, 0, Unproven), (1, 1, Finished)]
+    {
+        f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").is_empty()).await;
+        let mut consumer = broadcaster(&f, "lite").await;
+        for offset in [start, 2] {
+            consumer.call(lite_pull(offset, "a")).await;
+        }
+        let queue = format!(r#"{{"brokerName":"{name}","queueId":0,"topic":"T"}}"#);
+        let body = format!(
+            r#"{{"properties":{{"autoCommit":"true"}},"mqTable":{{{queue}:{{"commitOffset":{committed}}}}}}}"#
+        );
+        let report = async {
+            let request = consumer.next_request().await;
+            consumer.reply(&Command::response_to(&request, response::SUCCESS).with_body(body)).await;
+        };
+        let (progress, ()) = tokio::join!(biased; f.broker.broadcaster_progress(&read_only), report);
+        assert_eq!(Vec::from_iter(progress.into_values()), [expected], "{start} {committed}");
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_returns_after_another_has_begun_a_recreated_queue_is_sent_back() {
+    let (f, mut first) = with_recreated_queue().await;
+    for request in [heartbeat("first", consumer("G", &[("T", "*", 0)])), pull("T", 0, 0, "*"), commit("1")] {
+        first.call_ok(request).await;
+    }
+    let mut late = f.client().await;
+    late.call_ok(commit("3")).await;
+    assert_eq!(moved_to(&late.call(pull("T", 3, 0, "*")).await), 1);
+    // At another offset, only the heartbeat tells a late member from one that has reconnected.
+    for (id, next) in [("late", 1), ("first", 4)] {
+        let mut member = f.client().await;
+        for request in [pull("T", 2, 0, "*"), commit("4"), heartbeat(id, consumer("G", &[("T", "*", 0)]))] {
+            member.call_ok(request).await;
+        }
+        assert_eq!(
+            member.call(pull("T", 4, 0, "*")).await.ext.get_i64("nextBeginOffset").unwrap(),
+            Some(next)
+        );
+    }
+    first.call_ok(commit("3")).await;
+    assert_eq!(f.state.offsets.get("G", "T", 0), Some(3));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_member_of_a_stopped_group_cannot_commit_past_new_messages_but_a_tool_can() {
+    use raftmq_remoting::command::language::JAVA;
+    let (f, mut first) = with_recreated_queue().await;
+    for request in [heartbeat("first", consumer("G", &[("T", "*", 0)])), pull("T", 0, 0, "*"), commit("1")] {
+        first.call_ok(request).await;
+    }
+    drop(first);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").is_empty()).await;
+    let of_java = |offset| Command { language: JAVA, ..commit(offset) };
+    let mut late = f.client().await;
+    late.call_ok(pull("T", 2, 0, "*")).await;
+    late.write([of_java("4").oneway()]).await;
+    let mut forwarded = of_java("4");
+    forwarded.ext.set(raftmq_remoting::signature::ONE_WAY_FIELD, "true");
+    f.client().await.call_ok(forwarded).await;
+    // These are the answers of a push consumer, of a lite pull consumer, and of a member that cannot reach the client.
+    for (report, code) in [
+        (response::SUCCESS, response::SUCCESS),
+        (response::REQUEST_CODE_NOT_SUPPORTED, response::SUCCESS),
+        (response::SYSTEM_ERROR, response::SYSTEM_ERROR),
+    ] {
+        let mut rust = f.client().await;
+        rust.call_ok(pull("T", 2, 0, "*")).await;
+        rust.write([commit("2")]).await;
+        let question = rust.next_request().await;
+        rust.reply(&Command::response_to(&question, report)).await;
+        assert_eq!(rust.read_answer().await.code, code);
+    }
+    late.call_ok(lite_pull(2, "*")).await;
+    late.call_ok(commit("2")).await;
+    assert_eq!(f.state.offsets.get("G", "T", 0), Some(1));
+    f.client().await.call_ok(of_java("4")).await;
+    assert_eq!(f.state.offsets.get("G", "T", 0), Some(4));
     f.stop().await;
 }

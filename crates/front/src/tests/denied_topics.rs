@@ -1,6 +1,7 @@
 //! Tests that light queues and retries give no user the messages of a topic that a rule denies to that user.
 
 use raftmq_access::{AccessControl, AclKey, PlainAccount, PlainAcl, PlainPermission};
+use raftmq_broker::consume::old_offsets::Requester;
 use raftmq_remoting::header::PopHeader;
 
 use super::pop::pop_of;
@@ -75,7 +76,7 @@ async fn reader_of_a_light_queue_stops_before_a_denied_topic() {
     assert_eq!(bodies(client.call_ok(by("other", pull(QUEUE, 0, 0, "*"))).await), b"News");
     client.call_ok(by("other", pull(QUEUE, 2, 0, "*"))).await;
 
-    leader.context.broker.commit_offset(0, "G", QUEUE, 0, 1).unwrap();
+    leader.context.broker.commit_offset(Requester::Anyone, 0, "G", QUEUE, 0, 1).unwrap();
     wait_until(|| state.offsets.get("G", QUEUE, 0) == Some(1)).await;
     let pop = |code: i32| Command::request(code, PopHeader { topic: QUEUE.into(), ..pop_of(1) }.to_ext());
     let reads = [request::POP_MESSAGE, request::PEEK_MESSAGE, request::NOTIFICATION].map(pop);

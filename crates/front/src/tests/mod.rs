@@ -40,6 +40,7 @@ use crate::network::shares::Budget;
 mod actions;
 mod added_queue;
 mod archive;
+mod broadcast_starts;
 mod changes;
 mod clocks;
 mod cpp;

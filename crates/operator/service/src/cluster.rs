@@ -262,6 +262,7 @@ impl Admin {
             Request::ResetOffsets(_) => json!(operation.merged::<Reset>().await?),
             Request::CopyOffsets(copy) => {
                 Box::pin(operation.check_implied_creation(&copy.group, caller)).await?;
+                Box::pin(lanes::check_copy(&fan_out, copy, caller)).await?;
                 json!(operation.change().await?)
             }
             Request::CancelDelayed(_) => {
@@ -284,8 +285,8 @@ impl Admin {
             Request::CreateTopic(creation) if fan_out.directory.addresses.len() > 1 => {
                 json!(Box::pin(operation.create_topic(creation)).await?)
             }
-            Request::ChangeTopic(ChangeTopic { topic, permission: Some(_), broker: None, .. }) => {
-                Box::pin(spread::check_permission_change(&fan_out, topic)).await?;
+            Request::ChangeTopic(change @ ChangeTopic { broker: None, .. }) => {
+                Box::pin(spread::check_topic_change(&fan_out, change)).await?;
                 json!(operation.change().await?)
             }
             Request::CreateGroup(new) => {

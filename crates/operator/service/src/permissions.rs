@@ -76,15 +76,6 @@ fn require_others(
         Request::ResendDeadLetters(resend) if resend.containing.is_some() => {
             require(Need::topic(&dlq_topic(&resend.group), Actions::of(Permission::READ)))
         }
-        // The destination gets the retries of the source and of its lanes.
-        Request::CopyOffsets(copy) => {
-            let require_reading = |group: &str| require(Need::group(group, Actions::of(Permission::READ)));
-            let servers = node.members().into_iter().filter_map(|member| member.server().ok());
-            let lanes = servers.flat_map(|server| server.state().groups.lanes_of(&copy.source));
-            let mut sources = lanes.map(|lane| lane.name.clone()).chain([copy.source.clone()]);
-            require_reading(&copy.group)
-                .map_or(Ok(()), |()| sources.try_for_each(|name| require_reading(&name)))
-        }
         Request::CreateGroup(new) => {
             group_creation(new).map_or(Ok(()), |change| require_for_group(node, &change, require))
         }
@@ -127,6 +118,15 @@ impl Caller {
         self.principal.as_ref().map_or(Ok(()), |principal| principal.require(need, self.address.ip()))
     }
 
+    /// A caller that may read the destination of a copy must be allowed to read its source too.
+    pub(crate) fn check_copy_of_retries(&self, source: &str, destination: &str) -> Result<(), Denial> {
+        let Some(principal) = &self.principal else { return Ok(()) };
+        let require = |group: &str| {
+            principal.require(Need::group(group, Actions::of(Permission::READ)), self.address.ip())
+        };
+        require(destination).map_or(Ok(()), |()| require(source))
+    }
+
     /// Counts bytes that an admitted operation has stored towards the caller's rate limit.
     pub(crate) fn charge(&self, access: Option<&AccessControl>, bytes: usize) {
         if let (Some(access), Some(Principal::User(user))) = (access, &self.principal) {
@@ -164,6 +164,9 @@ impl Caller {
         let named = |name: &str| parameters.get(name).and_then(|value| value.as_str());
         let require = |need: Need<'_>| principal.require(need, self.address.ip());
         require_others(node, request, require)?;
+        if let Request::CopyOffsets(copy) = request {
+            self.check_copy_of_retries(&copy.source, &copy.group)?;
+        }
         let for_all_topics = match request {
             Request::DiscardDeferred(_) | Request::CopyOffsets(_) if named("topic").is_none() => {
                 Some((&[Action::Update][..], "Update"))

@@ -37,6 +37,13 @@ pub fn compress(body: &[u8]) -> Option<Bytes> {
     (compressed.len() < body.len()).then(|| compressed.into())
 }
 
+/// Compresses a body with gzip, which is the only algorithm of the gRPC protocol.
+pub fn gzip(body: &[u8]) -> io::Result<Bytes> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    encoder.write_all(body)?;
+    Ok(encoder.finish()?.into())
+}
+
 /// Returns the original body. `flags` is the message's sysFlag field, see [`sys_flag`].
 pub fn decompress(flags: i32, body: &[u8]) -> Result<Bytes, CompressionError> {
     decompress_within(flags, body, DECOMPRESSED_BYTES_MAX)

@@ -28,6 +28,11 @@ const UNDESCRIBED_FIELDS: [&str; 4] = [ACCESS_KEY_FIELD, SIGNATURE_FIELD, "Secur
 /// A description has at most this many bytes of each field and of the body.
 const DESCRIBED_BYTES_MAX: usize = 300;
 
+/// Returns true if the client expects no answer, even if a member that has forwarded the request does.
+pub fn was_sent_one_way(command: &Command) -> bool {
+    command.is_oneway() || command.ext.get(ONE_WAY_FIELD).is_some()
+}
+
 /// Returns the name of the user as whom a request claims to be signed.
 pub fn access_key(request: &Command) -> Option<Cow<'_, str>> {
     request.ext.get(ACCESS_KEY_FIELD)

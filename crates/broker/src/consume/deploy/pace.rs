@@ -25,6 +25,8 @@ const DELIVERY_TIME_MAX: Duration = Duration::from_millis(50);
 const TURN_TIME: Duration = Duration::from_secs(2);
 /// No turn is given out that lies further ahead, so that a higher limit soon has an effect.
 const BOOKED_TIME_MAX: Duration = Duration::from_secs(30);
+/// At most this much borrowed time is paid back, because a count can also jump when a leader changes.
+const DEBT_TIME_MAX: Duration = Duration::from_secs(15);
 /// The demand of a consumer group is that of about this time.
 const DEMAND_TIME: Duration = Duration::from_secs(1);
 /// A consumer group that has not read for this long has no demand.
@@ -35,17 +37,24 @@ const REMEMBERED_TIME: Duration = Duration::from_secs(3600);
 /// The demand of a consumer group at one broker group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
 pub struct Demand {
-    /// The part of its limit that the consumer group has just used.
+    /// The part of its limit that the consumer group has just used without waiting.
     pub used: f64,
-    /// True if the consumer group has had to wait.
+    /// True while the consumer group waits for turns. It then uses its whole share.
     pub is_held: bool,
+    /// The number of all its deliveries under this limit. Earlier releases don't report it.
+    #[serde(default)]
+    pub total: Option<u64>,
 }
 
 impl Demand {
+    fn equal_share(others: &[Self]) -> f64 {
+        1.0 / (others.len() + 1) as f64
+    }
+
     /// Returns the part of a limit that one broker group gets, given the demands at all others. Those that need less than an
     /// equal part leave the rest to the others.
     pub fn share(self, others: &[Self]) -> f64 {
-        let equal = 1.0 / (others.len() + 1) as f64;
+        let equal = Self::equal_share(others);
         let wants_more = |demand: &Self| demand.is_held || demand.used > equal;
         if !wants_more(&self) {
             return equal;
@@ -98,17 +107,41 @@ impl WorkTime {
     }
 }
 
+/// Compares the deliveries of all broker groups with the limit. A broker group lends its unused time to the others, but also keeps it
+/// for its own next burst, so those that have borrowed it may have to pay it back.
+struct Balance {
+    /// The time of the limit that is unused, or overdrawn if it is negative.
+    seconds: f64,
+    totals: Vec<Option<u64>>,
+    counted_at: Instant,
+}
+
+impl Balance {
+    /// Counts the deliveries since the last call, and returns true if they leave time to borrow.
+    fn count(&mut self, totals: Vec<Option<u64>>, limit: u64, now: Instant) -> bool {
+        let pairs = totals.iter().zip(&self.totals).filter(|_| totals.len() == self.totals.len());
+        let count: u64 = pairs.filter_map(|(total, before)| (*total)?.checked_sub((*before)?)).sum();
+        let seconds = self.seconds + (now - self.counted_at).as_secs_f64() - count as f64 / limit as f64;
+        let seconds = seconds.clamp(-DEBT_TIME_MAX.as_secs_f64(), BURST_TIME_MAX.as_secs_f64());
+        *self = Self { seconds, totals, counted_at: now };
+        seconds >= 0.0
+    }
+}
+
 struct Schedule {
     limit: u64,
     share: Option<f64>,
     booked_until: Instant,
     /// The beginning and the number of messages of each turn, by the hash of its queue.
     turns: HashMap<u64, (Instant, usize)>,
-    /// The messages that were delivered until `counted_at`. Their weight falls with their age.
+    /// The messages that were delivered without a wait until `counted_at`. Their weight falls with their age.
     delivered: f64,
     counted_at: Instant,
-    held_at: Option<Instant>,
+    /// A reader that has had to wait is back by this time, unless it has caught up.
+    held_until: Instant,
     work_time: WorkTime,
+    total: u64,
+    balance: Balance,
 }
 
 impl Schedule {
@@ -120,8 +153,10 @@ impl Schedule {
             turns: HashMap::default(),
             delivered: 0.0,
             counted_at: now,
-            held_at: None,
+            held_until: now,
             work_time: WorkTime::new(now),
+            total: 0,
+            balance: Balance { seconds: BURST_TIME_MIN.as_secs_f64(), totals: Vec::new(), counted_at: now },
         }
     }
 
@@ -131,6 +166,15 @@ impl Schedule {
 
     fn delivered_at(&self, now: Instant) -> f64 {
         self.delivered * (-(now - self.counted_at).div_duration_f64(DEMAND_TIME)).exp()
+    }
+
+    /// The new share also applies to the turns that are given out.
+    fn change_share(&mut self, share: f64, equal_share: f64, now: Instant) {
+        let before = self.share.replace(share).unwrap_or(equal_share);
+        let begins = self.turns.values_mut().map(|(begin, _)| begin);
+        for time in begins.chain([&mut self.booked_until, &mut self.held_until]).filter(|time| **time > now) {
+            *time = now + (*time - now).mul_f64(before / share);
+        }
     }
 
     fn admit(&mut self, queue: u64, wanted: usize, rate: f64, now: Instant) -> Result<usize, Duration> {
@@ -151,11 +195,14 @@ impl Schedule {
         };
         if now < begin {
             self.turns.insert(queue, (begin, count));
-            self.held_at = Some(now);
-            return Err(begin - now);
+            self.held_until = self.held_until.max(begin + BURST_TIME_MIN);
+            // The turn can move forward, and must not be missed then.
+            return Err((begin - now).min(TURN_TIME / 4));
         }
-        self.delivered = self.delivered_at(now) + count.min(wanted) as f64;
+        let at_once = if turn.is_some() { 0 } else { count.min(wanted) };
+        self.delivered = self.delivered_at(now) + at_once as f64;
         self.counted_at = now;
+        self.total += count.min(wanted) as u64;
         Ok(count.min(wanted))
     }
 }
@@ -211,7 +258,8 @@ impl Pace {
         });
         let demand = |schedule: &Schedule| Demand {
             used: schedule.delivered_at(now) / DEMAND_TIME.as_secs_f64() / schedule.limit as f64,
-            is_held: schedule.held_at.is_some_and(|held_at| now < held_at + DEMAND_TIME),
+            is_held: now < schedule.held_until,
+            total: Some(schedule.total),
         };
         let active = by_group.iter().filter(|(_, schedule)| !schedule.is_idle(now));
         active.map(|(group, schedule)| (group.clone(), demand(schedule))).collect()
@@ -227,8 +275,13 @@ impl Pace {
         for (group, own) in self.demands() {
             let others: Vec<_> =
                 others.iter().map(|other| other.get(&group).copied().unwrap_or_default()).collect();
-            if let Some(schedule) = self.0.lock().by_group.get_mut(&group) {
-                schedule.share = Some(own.share(&others));
+            let Schedules { by_group, equal_share } = &mut *self.0.lock();
+            if let Some(schedule) = by_group.get_mut(&group) {
+                let now = Instant::now();
+                let totals = others.iter().chain([&own]).map(|demand| demand.total).collect();
+                let may_borrow = schedule.balance.count(totals, schedule.limit, now);
+                let share = if may_borrow { own.share(&others) } else { Demand::equal_share(&others) };
+                schedule.change_share(share, *equal_share, now);
             }
         }
     }
@@ -315,10 +368,61 @@ mod tests {
         }
     }
 
+    /// Returns what three broker groups deliver in these ticks of 50 ms. `arrivals` gives the new messages of each queue, by
+    /// tick and broker group.
+    async fn delivered_by_three(
+        limit: usize,
+        queues: usize,
+        ticks: std::ops::Range<usize>,
+        arrivals: impl Fn(usize, usize) -> usize,
+    ) -> usize {
+        let paces = [(); 3].map(|()| Pace::default());
+        paces.iter().for_each(|pace| pace.set_broker_groups(3));
+        let mut backlogs = vec![vec![0; queues]; 3];
+        let mut count = 0;
+        for tick in 0..ticks.end {
+            for (index, pace) in paces.iter().enumerate() {
+                for (queue_id, left) in (0..).zip(&mut backlogs[index]) {
+                    *left += arrivals(tick, index);
+                    while *left > 0
+                        && let Ok(got) = pace.admit("G", limit as u64, ("T", queue_id), 32.min(*left))
+                    {
+                        *left -= got;
+                        count += if ticks.contains(&tick) { got } else { 0 };
+                    }
+                }
+                if tick % 5 == 0 {
+                    pace.share_with(&[1, 2].map(|step| paces[(index + step) % 3].demands()));
+                }
+            }
+            tokio::time::advance(Duration::from_millis(50)).await;
+        }
+        count
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn limit_stays_in_use_while_broker_groups_run_out_of_messages() {
+        for (limit, queues) in [(5, 4), (10, 1), (10, 4), (200, 4), (1000, 16)] {
+            let backlog =
+                |tick, index| if tick == 0 { [25, 42, 1000][index] * limit / 10 / queues } else { 0 };
+            let count = delivered_by_three(limit, queues, 80..280, backlog).await;
+            assert!(count.abs_diff(limit * 10) * 10 <= limit * 6, "{count} messages at the limit {limit}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bursts_at_other_broker_groups_do_not_exceed_the_limit() {
+        for (limit, burst, interval) in [(10, 12, 100), (100, 60, 40)] {
+            let arrivals = |tick, index| if index == 0 || tick % interval == 0 { burst } else { 0 };
+            let count = delivered_by_three(limit, 1, 200..800, arrivals).await;
+            assert!(count.abs_diff(limit * 30) <= limit, "{count} messages at the limit {limit}");
+        }
+    }
+
     #[test]
     fn broker_groups_with_a_backlog_share_what_the_others_leave() {
-        let held = Demand { used: 0.5, is_held: true };
-        let modest = Demand { used: 0.25, is_held: false };
+        let held = Demand { used: 0.5, is_held: true, total: None };
+        let modest = Demand { used: 0.25, is_held: false, total: None };
         let idle = Demand::default();
         assert_eq!(held.share(&[]), 1.0);
         assert_eq!(held.share(&[idle, idle]), 1.0);

@@ -18,6 +18,8 @@ use crate::state::short_id;
 const UNSEEN_TIME_MAX: Duration = Duration::from_secs(60);
 /// The other broker groups can see the end of a drain for this long.
 const END_NOTICE_TIME: Duration = Duration::from_secs(5);
+/// A new leader has heard by this time if a drain ended around its election.
+const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 
 struct Process {
     /// Empty until the consumer has registered with this leader.
@@ -26,6 +28,14 @@ struct Process {
     is_connected: bool,
     /// True if the consumer was not registered here at first, so the one that comes may be its successor.
     is_late: bool,
+    /// True if the drain began under an earlier leader.
+    is_inherited: bool,
+}
+
+impl Process {
+    fn may_be_successor(&self) -> bool {
+        self.is_late || self.is_inherited && self.since.elapsed() < TAKEOVER_TIME
+    }
 }
 
 #[derive(Default)]
@@ -33,6 +43,8 @@ pub(super) struct Drains {
     /// The processes that are being drained, by consumer group and client id.
     running: BTreeMap<String, BTreeMap<String, Process>>,
     ended: Vec<(Instant, DrainProgress)>,
+    /// False during the first round of a term.
+    has_published: bool,
 }
 
 impl Drains {
@@ -44,13 +56,14 @@ impl Drains {
     }
 
     /// Lets the other broker groups see these drains.
-    pub(super) fn publish<C: Connection>(&self, parts: &DeployTaskParts<'_, C>) {
+    pub(super) fn publish<C: Connection>(&mut self, parts: &DeployTaskParts<'_, C>) {
+        self.has_published = true;
         let all = self.running.iter().flat_map(|(group, processes)| {
             processes.iter().map(move |(id, process)| DrainProgress {
                 group: group.clone(),
                 client_id: id.clone(),
                 is_busy: has_messages(parts, group, id),
-                is_connected: process.is_connected && !process.is_late,
+                is_connected: process.is_connected && !process.may_be_successor(),
                 has_ended: false,
             })
         });
@@ -78,10 +91,11 @@ impl Drains {
                 since: Instant::now(),
                 is_connected: false,
                 is_late: present.is_empty(),
+                is_inherited: !self.has_published,
             };
             let process = processes.entry(id.to_owned()).or_insert_with(new);
             let has_ended = match process.connections.is_empty() {
-                _ if process.is_late
+                _ if process.may_be_successor()
                     && parts.groups.drains.is_elsewhere(name, id, |drain| drain.has_ended) =>
                 {
                     true

@@ -32,6 +32,7 @@ use super::request::{PullRequest, PullResult, PullValidator, ValidPull};
 use super::scan::{PullAction, PullStatus, QueueSearch, Reach, ScanResult, find};
 use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
+use crate::consume::old_offsets::{GroupPlace, PullPosition, Restart};
 use crate::counters::tasks::Task;
 use crate::counters::traffic::Traffic;
 use crate::error::Error;
@@ -41,10 +42,8 @@ use crate::limits::{
     PULL_DISK_THREADS_MAX, PULL_HOLD_MAX, PULL_PAUSE_MAX,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
-use crate::queue::lost_offsets::RestoredQueue;
 use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
-use crate::queue::stale_offsets::GroupPlace;
 use crate::replica::{ReadRole, Replica};
 use crate::state::{Deferred, DeferredCommand, NEVER, PopQueue, SubscriptionGroup};
 
@@ -170,7 +169,7 @@ impl PullService {
         let answered = |found: &ScanResult, work| {
             Ok((PullOutcome::Answered(self.validator.answer(&valid_pull, found, reader)), work))
         };
-        if let Some(found) = self.find_reset(pull.connection, &valid_pull, reader) {
+        if let Some(found) = self.find_reset(pull.connection, &valid_pull, reader)? {
             if reader == ReadRole::Follower && may_hold {
                 self.answer_after_pause(waiter(), valid_pull, hold);
                 return Ok((PullOutcome::Held, 0));
@@ -416,11 +415,10 @@ impl PullService {
         let deferred_below =
             valid_pull.search().read_policy.defers_below.min(pull.offset.try_into().unwrap_or(0));
         let offset = offset.max(deferred_below);
-        let place = self.place_of(valid_pull);
+        let place = self.validator.place_of(valid_pull);
         let GroupPlace { group, topic, queue_id, .. } = place;
-        let offset = self.restart_of(valid_pull).unwrap_or_else(|| place.offset_to_commit(offset));
-        let offset =
-            self.restored_queue(valid_pull).map_or(offset, |queue| queue.offset_to_commit(group, offset));
+        let restart = pull.offset.try_into().ok().and_then(|pulled| place.restart_after_deletion(pulled));
+        let offset = place.offset_to_commit(restart.unwrap_or(offset));
         // An ended lane gets no new offsets, which would count as a lag for good.
         if valid_pull.group.is_ended_lane() && self.offsets.get(group, topic, queue_id).is_none() {
             return Ok(());
@@ -435,58 +433,18 @@ impl PullService {
         Ok(())
     }
 
-    fn place_of<'a>(&'a self, valid_pull: &'a ValidPull) -> GroupPlace<'a> {
-        let ValidPull { group, topic, queue_id, .. } = valid_pull;
-        GroupPlace {
-            replica: &self.validator.replica,
-            group: &group.name,
-            topic: &topic.name,
-            queue_id: *queue_id,
-        }
-    }
-
-    /// Returns the offset at which a pull has to go on if its own offset is from a deleted queue.
-    fn restart_of(&self, valid_pull: &ValidPull) -> Option<u64> {
-        self.place_of(valid_pull).restart_of_pull(valid_pull.offset.try_into().ok()?)
-    }
-
-    fn restored_queue<'a>(&'a self, pull: &'a ValidPull) -> Option<RestoredQueue<'a>> {
-        RestoredQueue::of(&self.validator.replica, pull.connection, &pull.topic.name, pull.queue_id)
-    }
-
-    fn restart_after_restore(&self, pull: &ValidPull, reader: ReadRole) -> Option<u64> {
-        let queue = self.restored_queue(pull)?;
-        let group = &pull.group.name;
-        let subscriptions = &self.validator.delivery_control.subscriptions;
-        let broadcaster =
-            pull.is_broadcast.then(|| subscriptions.client_id(group, pull.connection)).flatten();
-        queue.restart_of_pull(group, broadcaster.as_deref(), pull.offset.try_into().ok()?, reader)
-    }
-
-    fn restart_of_broadcaster(
+    /// If an operator has reset the group's offset and the client has not been told yet, returns an `OffsetReset` result with the
+    /// new offset. Only the leader can record that the client was told, so on a follower this result later becomes a redirect to
+    /// the leader. The deletion of a topic counts as a reset to the start of the next topic with its name.
+    fn find_reset(
         &self,
         connection: u64,
         valid_pull: &ValidPull,
         reader: ReadRole,
-    ) -> Option<u64> {
-        if !valid_pull.is_broadcast {
-            return None;
-        }
-        let place = self.place_of(valid_pull);
-        let client_id = self.validator.delivery_control.subscriptions.client_id(place.group, connection)?;
-        let offset = valid_pull.offset.try_into().ok()?;
-        place.restart_of_broadcaster(connection, &client_id, offset).or_else(|| {
-            place.restart_in_new_queue(connection, &client_id, offset, reader == ReadRole::Leader)
-        })
-    }
-
-    /// If an operator has reset the group's offset and the client has not been told yet, returns an `OffsetReset` result with the
-    /// new offset. Only the leader can record that the client was told, so on a follower this result later becomes a redirect to
-    /// the leader. The deletion of a topic counts as a reset to the start of the next topic with its name.
-    fn find_reset(&self, connection: u64, valid_pull: &ValidPull, reader: ReadRole) -> Option<ScanResult> {
+    ) -> Result<Option<ScanResult>, Error> {
         let ValidPull { group, topic, queue_id, offset, .. } = valid_pull;
         let replica = &self.validator.replica;
-        let offset = match reader {
+        let reset = match reader {
             ReadRole::Leader => {
                 self.offsets.apply_reset(connection, &group.name, &topic.name, *queue_id, *offset)
             }
@@ -495,17 +453,23 @@ impl PullService {
                 pending.map(|reset| reset.offset)
             }
         };
-        let offset = offset
-            .or_else(|| self.restart_of(valid_pull))
-            .or_else(|| self.restart_of_broadcaster(connection, valid_pull, reader))
-            .or_else(|| self.restart_after_restore(valid_pull, reader))?;
-        let stored = QueueReader::new(replica, &topic.name, *queue_id).unexpired();
-        Some(ScanResult::empty(
-            PullStatus::OffsetReset,
-            offset as i64,
-            stored.start as i64,
-            stored.end as i64,
-        ))
+        let place = self.validator.place_of(valid_pull);
+        let restart = match (reset, u64::try_from(*offset)) {
+            (None, Ok(offset)) => place.restart(PullPosition {
+                offset,
+                is_broadcast: valid_pull.is_broadcast,
+                client: valid_pull.client,
+                role: reader,
+            })?,
+            _ => reset.map(Restart::Reset),
+        };
+        let (status, offset) = match restart {
+            Some(Restart::Reset(offset)) => (PullStatus::OffsetReset, offset),
+            Some(Restart::Redirect(offset)) => (PullStatus::NoMatchedMessage, offset),
+            None => return Ok(None),
+        };
+        let stored = place.stored();
+        Ok(Some(ScanResult::empty(status, offset as i64, stored.start as i64, stored.end as i64)))
     }
 
     fn find_messages(&self, valid_pull: &ValidPull, reach: Reach) -> Result<ScanResult, Obstacle> {
@@ -530,7 +494,7 @@ impl PullService {
             Err(time) => found = found.held_back(valid_pull.offset, time),
         }
         if found.status == PullStatus::OffsetOverflowBadly
-            && let Some(offset) = self.place_of(valid_pull).restart_beyond_end()
+            && let Some(offset) = self.validator.place_of(valid_pull).restart_beyond_end()
         {
             found.next_offset = offset.cast_signed();
         }
@@ -799,9 +763,13 @@ impl PullService {
             Ok(reader) => reader,
             Err(error) => return RecheckResult::Answered(held.refuse(error)),
         };
-        if let Some(found) = self.find_reset(held.waiter.connection(), &held.valid_pull, reader) {
-            let result = self.validator.answer(&held.valid_pull, &found, reader);
-            return RecheckResult::Answered(held.answer(result));
+        match self.find_reset(held.waiter.connection(), &held.valid_pull, reader) {
+            Ok(Some(found)) => {
+                let result = self.validator.answer(&held.valid_pull, &found, reader);
+                return RecheckResult::Answered(held.answer(result));
+            }
+            Ok(None) => {}
+            Err(error) => return RecheckResult::Answered(held.refuse(error)),
         }
         let found = match self.find_messages(&held.valid_pull, reach) {
             Ok(found) => found,
@@ -874,7 +842,7 @@ impl PullService {
     /// Searches for the messages of a pull, and returns the answer with the cost of the search.
     fn current_answer(&self, held: &mut HeldPull) -> Result<(PullResult, usize), Error> {
         let reader = self.revalidate(held)?;
-        let found = match self.find_reset(held.waiter.connection(), &held.valid_pull, reader) {
+        let found = match self.find_reset(held.waiter.connection(), &held.valid_pull, reader)? {
             Some(found) => found,
             // The client repeats a pull that defers messages, because this answer cannot wait for the log.
             None => {

@@ -7,12 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftmq_message::RecordIter;
 use raftmq_message::topic::is_system_group;
 use raftmq_store::LogSlice;
 
 use super::scan::{PullAction, PullStatus, QueueSearch, ScanResult};
 use crate::clients::Audience;
 use crate::consume::deploy::{DeliveryControl, ReadPolicy, Reading};
+use crate::consume::old_offsets::{GroupPlace, PullClient, Requester};
 use crate::counters::traffic::{Traffic, TrafficCounts, TrafficKind};
 use crate::error::{ChildError, Error, FilterError};
 use crate::limits::PULL_BYTES_MAX;
@@ -20,7 +22,6 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::queue::denied_topics::DeniedTopics;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
-use crate::queue::lost_offsets::RestoredQueue;
 use crate::replica::{ReadRole, Replica};
 use crate::state::{NEVER, SubscriptionGroup, Topic, perm};
 
@@ -47,6 +48,7 @@ pub struct PullRequest<'a> {
     pub hold: Duration,
     /// The consumer has had the messages below this offset before. If possible, it gets them again as retries.
     pub repeats_below: u64,
+    pub client: PullClient,
 }
 
 /// The filter of a pull: that of its consumer's subscription, or one in the request.
@@ -107,6 +109,9 @@ pub(super) struct ValidPull {
     pub(super) read_policy: Option<Box<ReadPolicy>>,
     /// True if the consumers of the consumer group broadcast.
     pub(super) is_broadcast: bool,
+    pub(super) client: PullClient,
+    /// True if the pull has a form that tools don't use.
+    is_of_member: bool,
     denied: DeniedTopics,
     repeats_below: u64,
     /// The version of the subscription that the client uses; `None` if the request contains the filter.
@@ -170,6 +175,14 @@ pub(super) struct PullValidator {
     pub(super) traffic: Arc<Traffic>,
 }
 
+/// Returns the offset after the last message of an answer.
+fn fetched_end(from: i64, found: &ScanResult, records: &[LogSlice]) -> i64 {
+    let is_filtered = found.messages < found.next_offset.abs_diff(from);
+    let last =
+        records.last().filter(|_| is_filtered).and_then(|slice| RecordIter::new(slice).flatten().last());
+    last.map_or(found.next_offset, |record| record.queue_offset() + 1)
+}
+
 impl PullValidator {
     /// Returns a consumer group's settings. The groups of RocketMQ's tools and of devices always exist.
     pub(super) fn group(&self, name: &str) -> Option<Arc<SubscriptionGroup>> {
@@ -223,6 +236,10 @@ impl PullValidator {
         Ok(ValidPull {
             read_policy: self.read_policy_of(reading, audience.as_ref(), pull.repeats_below),
             repeats_below: pull.repeats_below,
+            client: pull.client,
+            is_of_member: pull.client == PullClient::LitePull
+                || pull.commit_offset.is_some()
+                || version.is_some(),
             is_broadcast,
             group,
             topic,
@@ -357,14 +374,24 @@ impl PullValidator {
         subscription.filter.clone().map_err(FilterError::into)
     }
 
+    pub(super) fn place_of<'a>(&'a self, pull: &'a ValidPull) -> GroupPlace<'a> {
+        GroupPlace {
+            replica: &self.replica,
+            clients: &*self.delivery_control.subscriptions,
+            connection: pull.connection,
+            requester: if pull.is_of_member { Requester::Member } else { Requester::Alike },
+            group: &pull.group.name,
+            topic: &pull.topic.name,
+            queue_id: pull.queue_id,
+        }
+    }
+
     /// The leader serves the queues that take no more sends, because it has to know who is still reading them. It also
     /// serves the consumer groups whose deliveries it has to count, or whose offsets it has to check.
-    fn suggested_reader(&self, ValidPull { group, topic, queue_id, connection, .. }: &ValidPull) -> u64 {
+    fn suggested_reader(&self, pull: &ValidPull) -> u64 {
+        let ValidPull { group, topic, queue_id, .. } = pull;
         let is_counted = || group.rate_limit().is_some() || group.draining().next().is_some();
-        let is_checked = || {
-            RestoredQueue::of(&self.replica, *connection, &topic.name, *queue_id)
-                .is_some_and(|queue| queue.is_fresh)
-        };
+        let is_checked = || self.place_of(pull).needs_leader(pull.is_broadcast);
         match self.replica.preferred_broker_id(group) {
             follower @ 1.. if *queue_id < topic.sent_queues() && !is_counted() && !is_checked() => follower,
             _ => 0,
@@ -415,6 +442,16 @@ impl PullValidator {
                     self.traffic.add(topic, valid_pull.queue_id, TrafficKind::Got(group), got);
                     if let Some(first) = records.first() {
                         self.traffic.record_delivery(topic, first);
+                    }
+                    if valid_pull.client == PullClient::LitePull {
+                        let end = fetched_end(valid_pull.offset, found, &records);
+                        self.traffic.pullers.record_fetch(
+                            group,
+                            topic,
+                            valid_pull.queue_id,
+                            valid_pull.connection,
+                            end,
+                        );
                     }
                     result.records = records;
                     if !found.taken.child_offsets.is_empty() {

@@ -45,11 +45,11 @@ pub(crate) fn unregister_client(
     command: &Command,
 ) -> HandlerResult {
     let header = UnregisterClientHeader::decode(command)?;
-    leave_groups(context, channel.id, &header);
-    context.mux_sessions.broadcast(
-        &ClientConnection::Local(channel.clone()),
-        Command::request(request::UNREGISTER_CLIENT, header.to_ext()),
-    );
+    let connection = ClientConnection::Local(channel.clone());
+    leave_groups(context, &connection, &header);
+    context
+        .mux_sessions
+        .broadcast(&connection, Command::request(request::UNREGISTER_CLIENT, header.to_ext()));
     Reply::empty()
 }
 

@@ -9,6 +9,7 @@
 //! | `child_records` | records as the readers of light queues and lite topics need them |
 //! | `cleaning` | immediate removal of expired data |
 //! | `starts` | where a consumer without an offset starts |
+//! | `strangers` | questions about consumers that have not registered |
 //! | `group_info` | members, subscriptions and lag of consumer groups |
 //! | `heartbeat`, `subscription_refresh` | registrations and subscriptions of clients |
 //! | `last_retries` | the retries that Java's pop consumer would throw away |
@@ -56,6 +57,7 @@ pub(crate) mod send_batch;
 pub(crate) mod sending;
 mod starts;
 mod store_hosts;
+mod strangers;
 pub(crate) mod subscription_refresh;
 pub(crate) mod topic_config;
 pub(crate) mod transactions;

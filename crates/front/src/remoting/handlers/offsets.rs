@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
+use futures_util::future::Either;
+use raftmq_broker::consume::old_offsets::Requester;
 use raftmq_broker::queue::QueueKind;
 use raftmq_message::topic::is_system_group;
 use raftmq_remoting::Command;
 use raftmq_remoting::codes::response;
+use raftmq_remoting::command::language;
 use raftmq_remoting::header::{
     EarliestStoreTimeResponse, OffsetResponse, QueryConsumerOffsetHeader, QueueHeader, SearchOffsetHeader,
     UpdateConsumerOffsetHeader,
 };
+use raftmq_remoting::signature::was_sent_one_way;
 use raftmq_store::Boundary;
 
 use crate::group::group_context::GroupContext;
@@ -18,6 +22,7 @@ use crate::network::channel::Channel;
 use crate::network::resumed_queues::QueueKey;
 use crate::remoting::handlers::rewinds::{DoubtedPosition, is_of_first_deliveries};
 use crate::remoting::handlers::starts::start_offset;
+use crate::remoting::handlers::strangers::runs_member;
 use crate::reply::{HandlerResult, Refusal, Reply};
 use raftmq_broker::consume::offsets::CommitOutcome;
 use raftmq_broker::consume::owed::is_bound;
@@ -70,10 +75,11 @@ pub(crate) async fn query_consumer_offset(
 }
 
 /// Handles request 15: commits a group's offset for a queue. The offset is recorded before this function returns, so that
-/// the client's next request sees it. The future completes once the offset is stored in the log.
+/// the client's next request sees it, unless the client has to be asked first. The future completes once the offset is
+/// stored in the log.
 pub(crate) fn update_consumer_offset(
-    context: &GroupContext,
-    channel: &Channel,
+    context: &Arc<GroupContext>,
+    channel: &Arc<Channel>,
     command: &Command,
 ) -> Result<impl Future<Output = HandlerResult> + Send + use<>, Refusal> {
     let header = UpdateConsumerOffsetHeader::decode(command)?;
@@ -116,18 +122,54 @@ pub(crate) fn update_consumer_offset(
         let remark = "the offset is ignored until the consumer has pulled from the stored one";
         return Err(Refusal::new(response::SUCCESS, remark));
     }
-    let commit_outcome =
-        match context.broker.is_commit_from_before_reset(channel.id, group, topic, queue_id, committed) {
-            true => CommitOutcome::Ignored,
-            false => context.broker.commit_offset(channel.id, group, topic, queue_id, committed)?,
-        };
+    // Among RocketMQ's clients, only tools wait for the answer. The Rust client always does, so it is asked where that matters.
+    let requester = if was_sent_one_way(command) { Requester::Member } else { Requester::Anyone };
+    let must_ask = requester == Requester::Anyone
+        && command.language == language::RUST
+        && context.broker.is_commit_only_for_tools(channel.id, group, topic, queue_id, committed);
+    if !must_ask {
+        return commit(context, channel, &header, queue_id, requester, command.is_oneway()).map(Either::Left);
+    }
+    let context = context.clone();
+    let channel = channel.clone();
+    Ok(Either::Right(Box::pin(async move {
+        let is_member = runs_member(&context, &channel, &header.consumer_group).await.ok_or_else(|| {
+            Refusal::error(
+                "the offset may be from before the topic was recreated, and the client has not said whether it runs a \
+                 consumer: try again, or use `raftmq offset reset`",
+            )
+        })?;
+        if is_member {
+            return Reply::empty();
+        }
+        commit(&context, &channel, &header, queue_id, requester, false)?.await
+    })))
+}
+
+fn commit(
+    context: &GroupContext,
+    channel: &Channel,
+    header: &UpdateConsumerOffsetHeader,
+    queue_id: u32,
+    requester: Requester,
+    is_oneway: bool,
+) -> Result<impl Future<Output = HandlerResult> + Send + use<>, Refusal> {
+    let UpdateConsumerOffsetHeader { consumer_group: group, topic, .. } = header;
+    let committed = header.commit_offset.cast_unsigned();
+    let commit_outcome = match context
+        .broker
+        .is_commit_from_before_reset(channel.id, group, topic, queue_id, committed)
+    {
+        true => CommitOutcome::Ignored,
+        false => context.broker.commit_offset(requester, channel.id, group, topic, queue_id, committed)?,
+    };
     let outcome = match commit_outcome {
         // The commit is ignored because an operator has reset the offset. As in RocketMQ, the client still gets SUCCESS, with an
         // explanatory remark.
         CommitOutcome::Ignored => {
             return Err(Refusal::new(response::SUCCESS, "Offset has been previously reset"));
         }
-        CommitOutcome::Pending if !command.is_oneway() => Some(context.broker.offsets().request_flush()?),
+        CommitOutcome::Pending if !is_oneway => Some(context.broker.offsets().request_flush()?),
         CommitOutcome::Pending | CommitOutcome::Committed => None,
     };
     Ok(async move {

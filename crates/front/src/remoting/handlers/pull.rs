@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftmq_broker::Error;
+use raftmq_broker::consume::old_offsets::{FIRST_JAVA_THAT_REMEMBERS, PullClient};
 use raftmq_broker::consume::pull::{
     PullAction, PullFilter, PullOutcome, PullRequest, PullResponder, PullResult,
 };
@@ -18,7 +19,7 @@ use raftmq_remoting::{Command, Serialization};
 
 use crate::group::denied_topics::denied_topics;
 use crate::group::group_context::GroupContext;
-use crate::group::late_starts::Starter;
+use crate::group::late_starts::{LongPoll, Starter};
 use crate::group::waiting_reads::pull_within_share;
 use crate::limits::{PULL_COST_PER_TASK_TURN, PULL_OUTPUT_BYTES_PER_TURN};
 use crate::network::channel::Channel;
@@ -27,6 +28,7 @@ use crate::remoting::handlers::child_records::ReadFrom;
 use crate::remoting::handlers::rewinds::{DoubtedPosition, former_position};
 use crate::remoting::handlers::starts::restart_of_first_pull;
 use crate::remoting::handlers::store_hosts::{name_store_host, replace_former_hosts};
+use crate::remoting::handlers::strangers::introduce;
 use crate::reply::{Refusal, RefusalReason};
 
 /// Logs a refused pull if its group's subscription is unknown or outdated.
@@ -75,9 +77,13 @@ pub(crate) async fn serve_pull(
     let mut header = PullHeader::decode(command)?;
     let PullHeader { consumer_group, topic, queue_id, .. } = &header;
     let starter = Starter { connection: channel.id, topic, queue_id: *queue_id };
-    if context.late_starts.begins_at_end(starter, consumer_group, header.queue_offset.cast_unsigned()) {
+    if let Some(first) =
+        context.late_starts.first_pull(starter, consumer_group, header.queue_offset.cast_unsigned())
+    {
         before_waiting();
-        if let Some(offset) = Box::pin(restart_of_first_pull(context, starter, &header)).await? {
+        let restart = Box::pin(restart_of_first_pull(context, starter, &header, first, channel.peer)).await;
+        introduce(context, channel, command, &header);
+        if let Some(offset) = restart? {
             let remark = "the consumer is owed earlier messages";
             channel.append(|out| {
                 write_retry_reply(out, command.opaque, command.serialization, offset.cast_signed(), remark)
@@ -85,6 +91,8 @@ pub(crate) async fn serve_pull(
             return Ok(());
         }
     }
+    let long_poll = (header.sys_flag & (pull_flag::SUSPEND | pull_flag::COMMIT_OFFSET) == pull_flag::SUSPEND)
+        .then(|| LongPoll::new(starter, consumer_group));
     if let Some(position) = DoubtedPosition::of(context, channel, command, consumer_group, topic, *queue_id)
         && context.leader_term().is_ok()
         && let Some(offset) = position.check_pull(&mut header)
@@ -121,6 +129,7 @@ pub(crate) async fn serve_pull(
         serialization: command.serialization,
         is_old_cpp,
         uses_store_host,
+        long_poll,
     };
     let waiter = || -> Box<dyn PullResponder> {
         Box::new(PullWaiter {
@@ -134,7 +143,7 @@ pub(crate) async fn serve_pull(
     };
     let began_ms = context.process.uptime_ms();
     let denied = denied_topics(context, channel, command, &header.topic);
-    let pull = pull_request_from_header(channel, &header, group, denied, repeats_below);
+    let pull = pull_request_from_header(channel, command, &header, group, denied, repeats_below);
     let (outcome, work) =
         pull_within_share(context, channel.account(), pull, &mut before_waiting, waiter).await?;
     if let PullOutcome::Answered(result) = outcome {
@@ -150,6 +159,7 @@ pub(crate) async fn serve_pull(
 
 fn pull_request_from_header<'a>(
     channel: &Channel,
+    command: &Command,
     header: &'a PullHeader<'_>,
     group: Arc<SubscriptionGroup>,
     denied: DeniedTopics,
@@ -164,6 +174,13 @@ fn pull_request_from_header<'a>(
         queue_id: header.queue_id,
         offset: header.queue_offset,
         repeats_below,
+        client: if is(pull_flag::LITE_PULL) {
+            PullClient::LitePull
+        } else if command.language == language::JAVA && command.version < FIRST_JAVA_THAT_REMEMBERS {
+            PullClient::OldJava
+        } else {
+            PullClient::Ordinary
+        },
         max_messages: header.max_msg_nums,
         max_bytes: header.max_msg_bytes,
         filter: if is(pull_flag::SUBSCRIPTION) {
@@ -251,6 +268,8 @@ struct ReplyTarget {
     is_old_cpp: bool,
     /// True if the client hands a failed message back to its store host, which may be down.
     uses_store_host: bool,
+    /// `None` if the pull commits, and so is not that of a broadcasting consumer.
+    long_poll: Option<LongPoll>,
 }
 
 impl ReplyTarget {
@@ -275,6 +294,9 @@ impl ReplyTarget {
             remark = "[BUSY]too many bytes are waiting to be sent";
             result.next_offset = result.requested_offset;
             result.records.clear();
+        }
+        if let Some(poll) = self.long_poll.filter(|_| result.action != PullAction::OffsetMoved) {
+            context.late_starts.note_answer(poll, result.next_offset.cast_unsigned());
         }
         if self.uses_store_host {
             name_store_host(

@@ -9,6 +9,7 @@
 //! first delivery would also commit a second one from the same queue.
 
 use raftmq_broker::clients::{ConsumeSettings, ConsumeType, MessageModel};
+use raftmq_broker::consume::old_offsets::Requester;
 use raftmq_remoting::Command;
 use raftmq_remoting::header::{PullHeader, pull_flag};
 
@@ -47,7 +48,9 @@ impl<'a> DoubtedPosition<'a> {
             Belief::Believed => return None,
             Belief::UndoneTo(offset) if context.is_leader() => {
                 stored = Some(offset);
-                if let Err(error) = broker.commit_offset(channel.id, group, topic, queue_id, offset) {
+                if let Err(error) =
+                    broker.commit_offset(Requester::Member, channel.id, group, topic, queue_id, offset)
+                {
                     tracing::debug!(group, topic, %error, "the last commits of an old C++ consumer cannot be undone");
                 }
             }

@@ -114,6 +114,7 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, String>, Refusal> {
 /// A request replaces all settings of a topic, and keeps only the attributes that it does not name.
 fn change_from(config: TopicConfig) -> TopicChange {
     TopicChange {
+        is_coordinated: false,
         name: config.topic_name,
         read_queues: Some(config.read_queue_nums),
         write_queues: Some(config.write_queue_nums),

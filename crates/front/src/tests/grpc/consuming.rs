@@ -457,3 +457,35 @@ async fn bodies_that_are_too_large_for_one_answer_come_with_the_next_ones() {
         f.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn body_that_is_too_large_without_compression_comes_as_gzip() {
+    use raftmq_message::compression::{compress, gzip};
+    let large = |config: &mut GroupConfig| {
+        config.segment_bytes = 16 << 20;
+        config.election_timeout_ms = (1500, 2000);
+    };
+    let f = crate::tests::test_cluster::TestCluster::start_configured(
+        Limits::default(),
+        |_| World::system(),
+        large,
+        |_| (),
+    )
+    .await;
+    let leader = &f.members[f.leader().await].0;
+    create_topic_and_group(leader, 1, |_| {}).await;
+    let mut client = GrpcClient::connect(leader, "c").await;
+    client.0.metadata.language = "HTTP".into();
+    client.send(pb::Message { body: vec![b'x'; 4 << 20].into(), ..message("plain", |_| {}) }).await;
+    assert_eq!(system(&client.receive_one().await).body_encoding(), pb::Encoding::Gzip);
+    for size in [4 << 20, 9 << 20] {
+        let text = vec![b'x'; size];
+        let sent = message(&size.to_string(), |system| system.set_body_encoding(pb::Encoding::Gzip));
+        client.send(pb::Message { body: compress(&text).unwrap(), ..sent }).await;
+        let received = client.receive_one().await;
+        assert!(
+            received.body == gzip(&text).unwrap() && system(&received).body_encoding() == pb::Encoding::Gzip
+        );
+    }
+    f.stop().await;
+}

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use raftmq_broker::consume::old_offsets::Requester;
 use raftmq_remoting::command::language;
 use raftmq_testkit::FakeUsageDisk;
 
@@ -82,6 +83,8 @@ async fn send_back_on_full_disk_is_dropped_and_never_applied() {
     for broker in [leader, follower] {
         Client::connect(broker.address).await.call_ok(from_go(request.clone())).await;
     }
+    // A leader steps down if its full followers lack its last entry, and then need not have the retries yet.
+    let leader = &cluster.members[cluster.leader().await].0;
     assert!(leader.context.replica.wait_until_visible().await);
     assert_eq!(count_retries(leader), 3, "the dropped requests have stored nothing");
     cluster.stop().await;
@@ -452,7 +455,7 @@ async fn old_cpp_consumer_goes_back_when_a_second_connection_for_its_send_backs_
         second.call_ok(request.clone()).await;
         // On a stalled machine, the commit above is too old to be undone.
         if leader.context.process.uptime_ms() > began_ms + 4000 {
-            leader.context.broker.commit_offset(0, CONSUMER_GROUP, "T", 0, 0).unwrap();
+            leader.context.broker.commit_offset(Requester::Anyone, 0, CONSUMER_GROUP, "T", 0, 0).unwrap();
         }
         assert_eq!(pull_and_commit(&mut pulling, 63, 1).await, (response::PULL_RETRY_IMMEDIATELY, 0));
         assert_eq!(pull_and_commit(&mut pulling, 63, 0).await, (response::PULL_RETRY_IMMEDIATELY, 1));

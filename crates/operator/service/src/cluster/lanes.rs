@@ -1,13 +1,14 @@
-//! Checks the creation of a lane, and the id of a consumer to drain, against the whole cluster. Clients create a consumer group only on the broker groups that they
-//! use, so no single broker group knows whether a name is taken or misspelled.
+//! Checks the creation of a lane, a copy of offsets, and the id of a consumer to drain, against the whole cluster. Clients create
+//! a consumer group only on the broker groups that they use, so no single broker group knows whether a name is taken or misspelled.
 
 use raftmq_api::text::quoted;
 use raftmq_api::tr;
-use raftmq_api::{ChangeGroup, CreateGroup, GetGroup, Group, Problem, ProblemKind};
+use raftmq_api::{ChangeGroup, CopyOffsets, CreateGroup, GetGroup, Group, Problem, ProblemKind};
 use raftmq_cluster::call::Call;
 use raftmq_cluster::fan_out::FanOut;
 
 use crate::attributes::base_of;
+use crate::permissions::Caller;
 
 /// A broker group without the lane would treat its consumers as an ordinary consumer group, and give them all messages.
 pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> Result<(), Problem> {
@@ -59,4 +60,24 @@ pub(super) async fn check_drain(fan_out: &FanOut<'_>, change: &ChangeGroup) -> R
         ))),
         None => Ok(()),
     }
+}
+
+/// A copy of offsets includes the retries of the source's lanes. The leaders name these, as this node may have no replica.
+pub(super) async fn check_copy(
+    fan_out: &FanOut<'_>,
+    copy: &CopyOffsets,
+    caller: &Caller,
+) -> Result<(), Problem> {
+    if caller.principal.is_none() {
+        return Ok(());
+    }
+    let parts = match fan_out.execute::<Group>(None, Call::of(GetGroup { group: copy.source.clone() })).await
+    {
+        Err(Problem { kind: ProblemKind::NotFound, .. }) => return Ok(()),
+        found => found?,
+    };
+    let mut lanes = parts.iter().flat_map(|(_, group)| &group.lanes);
+    lanes
+        .try_for_each(|lane| caller.check_copy_of_retries(&lane.name, &copy.group))
+        .map_err(|denial| ProblemKind::Forbidden.with(denial))
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use raftmq_api::{
-    CreateGroup, CreateTopic, GetGroup, GetTopic, Group, Problem, ProblemKind, Topic, TopicConfig, tr,
+    ChangeTopic, CreateGroup, CreateTopic, GetGroup, GetTopic, Group, Problem, ProblemKind, Topic,
+    TopicConfig, tr,
 };
 use raftmq_broker::state::delivery_attributes::PAUSED;
-use raftmq_cluster::Shapes;
 use raftmq_cluster::call::{AddedQueues, Call, TopicShape};
 use raftmq_cluster::fan_out::FanOut;
+use raftmq_cluster::{FirstGroup, Shapes};
 use serde_json::Value;
 
 /// Returns the creation with the settings of the existing topic, or `None` if no broker group has the topic.
@@ -63,15 +64,25 @@ pub(super) async fn add_readers(
     Ok(())
 }
 
-/// A spread and a retirement open and close a topic's queues behind barriers. A permission for all broker groups would bypass these.
-pub(super) async fn check_permission_change(fan_out: &FanOut<'_>, topic: &str) -> Result<(), Problem> {
-    let Some(layout) = fan_out.brokers.node.layout() else { return Ok(()) };
-    let mut is_moving = layout.is_spreading(topic);
-    if let Some(broker) = layout.retiring_group() {
-        let query = Call::of(GetTopic { topic: topic.to_owned() });
-        is_moving = fan_out.brokers.execute(&fan_out.directory, broker, &query).await.is_ok();
+/// A spread, a resize and a retirement open and close a topic's queues behind barriers, which another change would bypass.
+pub(super) async fn check_topic_change(fan_out: &FanOut<'_>, change: &ChangeTopic) -> Result<(), Problem> {
+    let ChangeTopic { topic, read_queues, write_queues, permission, .. } = change;
+    if permission.is_none() && read_queues.or(*write_queues).is_none() {
+        return Ok(());
     }
-    if is_moving { Err(ProblemKind::Refused.with(tr!("answer-topic-moving", topic))) } else { Ok(()) }
+    let Some(layout) = FirstGroup::newest_layout(fan_out.brokers).await else { return Ok(()) };
+    let mut is_moving = layout.is_switching(topic);
+    // A permission could open the queues of a retiring broker group again, even after the switch.
+    if let Some(broker) = layout.retiring_group().filter(|_| is_moving || permission.is_some()) {
+        let query = Call::of(GetTopic { topic: topic.clone() });
+        let found = fan_out.brokers.execute(&fan_out.directory, broker, &query).await;
+        is_moving = !found.is_err_and(|problem| problem.kind == ProblemKind::NotFound);
+    }
+    if is_moving {
+        Err(ProblemKind::Refused.with(tr!("answer-topic-moving", topic = topic.as_str())))
+    } else {
+        Ok(())
+    }
 }
 
 /// The permission is not inherited, because the existing part may be read-only while it is drained.

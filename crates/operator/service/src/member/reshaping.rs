@@ -90,7 +90,12 @@ impl LocalMember {
         self.inherit([vec![Definition::Topic(new)], definitions].concat()).await?;
         let read_queues = self.existing_topic(&name)?.read_queues.max(queues).cast_signed();
         // This also registers a topic that was just inherited.
-        let change = TopicChange { name, read_queues: Some(read_queues), ..TopicChange::default() };
+        let change = TopicChange {
+            name,
+            read_queues: Some(read_queues),
+            is_coordinated: true,
+            ..TopicChange::default()
+        };
         self.server.change_topic(&change).await.map_err(problem_of)?;
         self.broker().begin_topic(&change.name, &readers).await.map_err(problem_of)
     }
@@ -159,6 +164,7 @@ impl LocalMember {
             read_queues: Some(topic.read_queues.max(*after).cast_signed()),
             write_queues: (*after > 0).then_some(after.cast_signed()),
             permission: Some(PermissionChange::ReadWrite(topic.perm & perm::READ | write)),
+            is_coordinated: true,
             ..TopicChange::default()
         })
     }
@@ -217,6 +223,7 @@ impl LocalMember {
             let change = TopicChange {
                 name: name.clone(),
                 read_queues: Some(count.cast_signed()),
+                is_coordinated: true,
                 ..TopicChange::default()
             };
             self.server.change_topic(&change).await.map_err(problem_of)?;

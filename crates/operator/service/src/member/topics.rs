@@ -202,7 +202,7 @@ impl LocalMember {
         if self.state().topics.has(&new.topic) {
             return Err(ProblemKind::Exists.with(tr!("answer-topic-exists", topic = quoted(&new.topic))));
         }
-        self.put_topic(first_settings(new)).await
+        self.put_topic(topic_change(first_settings(new))?).await
     }
 
     pub(super) async fn change_topic(&self, change: ChangeTopic) -> Result<Vec<String>, Problem> {
@@ -210,12 +210,13 @@ impl LocalMember {
             return Err(ProblemKind::Invalid.with(LIGHT_QUEUE_HAS_NO_SETTINGS));
         }
         self.existing_topic(&change.topic)?;
-        self.put_topic(change).await
+        // A refusal here would leave this broker group without a change that the others have made.
+        let is_coordinated = change.broker.is_none();
+        self.put_topic(TopicChange { is_coordinated, ..topic_change(change)? }).await
     }
 
     /// Creates or changes a topic, and returns notes about the consequences.
-    async fn put_topic(&self, request: ChangeTopic) -> Result<Vec<String>, Problem> {
-        let change = topic_change(request)?;
+    async fn put_topic(&self, change: TopicChange) -> Result<Vec<String>, Problem> {
         self.server.change_topic(&change).await.map_err(problem_by_reason)?;
         let has_unread_queues =
             self.state().topics.get(&change.name).is_some_and(|topic| topic.write_queues > topic.read_queues);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::queue::{read_map, write_map};
-use super::{QueueMap, SubscriptionData};
+use super::{ConsumeFromWhere, MessageModel, QueueMap, SubscriptionData};
 use crate::fastjson::BodyError;
 
 /// Answer to request 307: state and statistics of a consumer.
@@ -58,6 +58,24 @@ pub struct RunningProperties {
     pub properties: RunningSettings,
 }
 
+/// The part of an answer to request 307 that a heartbeat contains too.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RunningConsumer {
+    pub properties: DeclaredSettings,
+    pub subscription_set: Vec<SubscriptionData>,
+}
+
+/// The settings of a Java consumer.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DeclaredSettings {
+    pub message_model: Option<MessageModel>,
+    pub consume_from_where: Option<ConsumeFromWhere>,
+    #[serde(flatten)]
+    pub running: RunningSettings,
+}
+
 /// The settings of a consumer that the broker needs. Java reports each as a text.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -70,10 +88,22 @@ pub struct RunningSettings {
     pub started_ms: Option<String>,
 }
 
-/// The part of an answer to request 307 that contains the consumer's queues.
+impl RunningSettings {
+    pub fn start_time_ms(&self) -> Option<i64> {
+        self.started_ms.as_ref()?.parse().ok()
+    }
+
+    /// Returns true if the application of a lite pull consumer decides which offsets are saved.
+    pub fn commits_by_hand(&self) -> bool {
+        self.auto_commit.as_deref() == Some("false")
+    }
+}
+
+/// The part of an answer to request 307 that contains the consumer's queues and settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RunningQueues {
+    pub properties: RunningSettings,
     #[serde(deserialize_with = "read_map")]
     pub mq_table: QueueMap<ProcessQueueInfo>,
 }
