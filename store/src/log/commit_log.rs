@@ -221,6 +221,12 @@ impl CommitLog {
         self.writer.lock().offsets.newest_timestamp_ms()
     }
 
+    /// Returns the offset that a queue's next message will get, or `None` while the log awaits its repair.
+    pub fn next_queue_offset(&self, topic: &str, queue_id: u32) -> Option<u64> {
+        let writer = self.writer.lock();
+        (!writer.awaits_repair).then(|| writer.offsets.next_offset(topic, queue_id))
+    }
+
     /// Returns the id, position and checksum of the last entry, and the store timestamp of the last message. If that message is
     /// unknown, the timestamp is only a lower bound.
     pub(crate) fn tail(&self) -> LogEnd {

@@ -103,6 +103,11 @@ impl QueueOffsets {
         Ok((&mut next[queue], *is_dropped))
     }
 
+    pub(crate) fn next_offset(&self, topic: &str, queue_id: u32) -> u64 {
+        let next = self.by_name.get(topic).and_then(|at| self.topics[*at].next.get(queue_id as usize));
+        next.copied().unwrap_or(0)
+    }
+
     /// Returns the topic's index in `topics`, adding the topic if it is new.
     fn topic_index(&mut self, name: &str) -> Result<usize, StoreError> {
         if let Some(&at) = self.by_name.get(name) {

@@ -56,6 +56,16 @@ impl<'a> QueueReader<'a> {
         }
     }
 
+    /// Returns true if an offset is known to lie beyond the end, even after the messages that reput has yet to dispatch.
+    pub(crate) fn is_beyond_end(&self, offset: u64) -> bool {
+        // The log assigns no offsets in a child.
+        if self.kind().is_lite_or_light() {
+            return self.store.has_dispatched_all() && offset > self.unexpired().end;
+        }
+        offset > self.unexpired().end
+            && self.store.log().next_queue_offset(self.topic, self.queue_id).is_some_and(|next| offset > next)
+    }
+
     /// Returns the first offset that has not expired, given the first one in the log.
     pub(crate) fn first_offset(&self, first_local: u64) -> u64 {
         let archive = self

@@ -138,9 +138,8 @@ impl<'a> GroupPlace<'a> {
             return if offset > stored.end || is_stale || is_late { proven } else { offset };
         }
         // No tool commits ahead in a retry queue, so this needs no memory of its deletion.
-        if QueueKind::of_topic(self.topic).is_retries() && self.replica.store().has_dispatched_all() {
-            let stored = self.stored();
-            return if offset > stored.end { stored.start } else { offset };
+        if QueueKind::of_topic(self.topic).is_retries() && self.queue().is_beyond_end(offset) {
+            return self.stored().start;
         }
         offset
     }

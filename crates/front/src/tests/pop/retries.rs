@@ -218,13 +218,11 @@ async fn pair_and_group_with_one_name_inherit_nothing_from_each_other() {
 async fn offset_from_a_deleted_queue_hides_no_message() {
     let (f, mut client) = start_with(&["a"]).await;
     client.call_ok(commit("5")).await;
-    f.wait_until(|f| f.broker.context.replica.store().has_dispatched_all()).await;
     assert_eq!(bodies(&client.pop(pop_of(1)).await), ["a"]);
     client.call_ok(send_back(&f, 0, "18")).await;
     client.store(&[]).await;
     let mut stale = commit("5");
     stale.ext.set("topic", "%RETRY%G");
-    f.wait_until(|f| f.group.store().has_dispatched_all()).await;
     client.call_ok(stale).await;
     assert_eq!(f.state.offsets.get("G", "%RETRY%G", 0), Some(0));
     f.stop().await;
