@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `services` | the parts that fronts use directly |
 //! | `metadata`, `consuming`, `deploying`, `messages`, `reshaping`, `adoption` | operations that concern several parts, or a part that fronts do not see |
+//! | `starts` | where a consumer group begins a topic |
 //! | `spreading` | the stored queues that topics have on all broker groups |
 //! | `other_consumers` | what broker groups tell each other about their consumers |
 //! | `lane_sets` | reports on a base group together with its lanes |
@@ -23,6 +24,7 @@ pub mod report;
 mod reshaping;
 mod services;
 mod spreading;
+mod starts;
 mod tasks;
 mod unnamed_starts;
 

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use crate::bodies::consumer_data;
 use crate::group::group_context::GroupContext;
-use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups, leave_groups};
+use crate::group::heartbeats::{Heartbeat, apply_heartbeat, leave_groups, store_joined_groups};
 use crate::group::record_sources::send_record;
 use crate::group::transaction_checks::{DROPPABLE_FIELD, count_sent_check};
 use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
@@ -314,7 +314,7 @@ fn apply_client_update(context: &Arc<GroupContext>, number: u64, mux: &Arc<MuxSe
         request::HEART_BEAT => Heartbeat::decode(command).and_then(|heartbeat| {
             let outcome = apply_heartbeat(context, connection, heartbeat)?;
             let context = context.clone();
-            raftmq_world::spawn(async move { create_missing_groups(&context, outcome.groups).await });
+            raftmq_world::spawn(async move { store_joined_groups(&context, outcome.groups).await });
             outcome.first_refusal
         }),
         request::UNREGISTER_CLIENT => UnregisterClientHeader::decode(command)

@@ -98,7 +98,7 @@ impl<C: Connection> Broker<C> {
     }
 }
 
-fn lowered(known: Option<u64>, start: Option<u64>) -> Option<u64> {
+pub(super) fn lowered(known: Option<u64>, start: Option<u64>) -> Option<u64> {
     start.map(|start| start.min(known.unwrap_or(start)))
 }
 

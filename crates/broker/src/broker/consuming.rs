@@ -71,7 +71,7 @@ impl<C: Connection> Broker<C> {
         self.group_place(connection, group, topic, queue_id).is_only_for_tools(offset)
     }
 
-    fn group_place<'a>(
+    pub(super) fn group_place<'a>(
         &'a self,
         connection: u64,
         group: &'a str,

@@ -89,7 +89,6 @@ impl<C: Connection> Broker<C> {
             pops: &self.pop_service,
             delivery_control: &self.delivery_control,
             traffic: &self.traffic,
-            memory_bytes: self.memory_bytes,
         });
         run_while_leading(&self.replica, &deploy_task).await;
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use raftmq_world::hash::hash_of;
 
 use super::Broker;
+use super::broadcast_starts::lowered;
 use crate::clients::{Client, Connection};
 use crate::consume::broadcasters::{STOPPED_TIME_MAX, write_in_parts};
 use crate::error::Error;
@@ -189,7 +190,7 @@ impl<C: Connection> Broker<C> {
         for (&queue_id, &start) in &place.offsets {
             if holds(place) {
                 let known = self.broadcast_place(named, queue_id).or_else(|| earliest(&possible, queue_id));
-                self.note_broadcast_start(named, queue_id, Some(start.min(known.unwrap_or(start))));
+                self.note_broadcast_start(named, queue_id, lowered(known, Some(start)));
             }
             self.note_broadcast_start(unnamed, queue_id, None);
         }

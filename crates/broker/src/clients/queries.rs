@@ -191,9 +191,9 @@ impl<C: Connection> ClientRegistry<C> {
     /// Returns true if a topic has subscribers in a consumer group, and all of them are known to start at the end of its queues.
     pub fn starts_at_queue_end(&self, group: &str, topic: &str) -> bool {
         let tables = self.tables.lock();
-        let subscribers =
-            tables.consumers.get(group).into_iter().flat_map(|group| group.subscribers_of(topic));
-        subscribers.map(|(_, own)| own.starts_at_end).min() == Some(true)
+        let mut subscribers =
+            tables.consumers.get(group).into_iter().flat_map(|group| group.subscribers_of(topic)).peekable();
+        subscribers.peek().is_some() && subscribers.all(|(_, own)| own.starts_at_end)
     }
 
     /// Returns true if a subscriber of a topic in a consumer group starts at the first message.
@@ -205,13 +205,16 @@ impl<C: Connection> ClientRegistry<C> {
             .is_some_and(|group| group.subscribers_of(topic).any(|(_, own)| own.starts_at_first))
     }
 
-    /// Returns for how long a topic has had subscribers in a consumer group, if they all start at the end.
-    pub fn age_of_start_at_end(&self, group: &str, topic: &str) -> Option<Duration> {
-        self.subscription_age(group, topic).filter(|_| self.starts_at_queue_end(group, topic))
+    /// Returns true if a member of a consumer group reads only by popping.
+    pub(crate) fn has_popper(&self, group: &str) -> bool {
+        self.tables.lock().consumers.get(group).is_some_and(|group| {
+            group.consume_settings.kind == ConsumeType::Pop
+                || group.members.all_connections().any(|(_, member)| member.client.connection.is_grpc())
+        })
     }
 
     /// Returns how long ago a deployment began to add a topic to the subscriptions of a consumer group.
-    pub fn added_topic_age(&self, group: &str, topic: &str) -> Option<Duration> {
+    pub(crate) fn added_topic_age(&self, group: &str, topic: &str) -> Option<Duration> {
         Some(self.tables.lock().consumers.get(group)?.topic_times.get(&hash_of(topic))?.added?.elapsed())
     }
 

@@ -1,4 +1,4 @@
-//! Decides where a reader starts in a queue in which it has no offset. Pulls, pops and the deploy task share this rule.
+//! Decides where a reader starts in a queue in which it has no offset. Heartbeats, pulls and pops share this rule.
 
 use raftmq_store::Boundary;
 
@@ -23,13 +23,13 @@ impl Start {
 
 /// A consumer group that begins a topic.
 #[derive(Clone, Copy, Debug)]
-pub struct Newcomer<'a> {
-    pub group: &'a str,
-    pub topic: &'a str,
+pub(crate) struct Newcomer<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) topic: &'a str,
     /// The time since which it is known to want the topic.
-    pub subscribed_ms: Option<i64>,
+    pub(crate) subscribed_ms: Option<i64>,
     /// The size of the machine's memory.
-    pub memory_bytes: u64,
+    pub(crate) memory_bytes: u64,
 }
 
 impl QueueLookup {
@@ -37,10 +37,10 @@ impl QueueLookup {
     ///
     /// # Errors
     /// The queue could not be read.
-    pub fn start_of(&self, newcomer: Newcomer<'_>, queue_id: u32) -> Result<Option<Start>, Error> {
+    pub(crate) fn start_of(&self, newcomer: Newcomer<'_>, queue_id: u32) -> Result<Option<Start>, Error> {
         let Newcomer { group, topic, subscribed_ms, memory_bytes } = newcomer;
         let id = queue_id.cast_signed();
-        let recent = || initial_offset(self.new_group_queue(topic, id), memory_bytes);
+        let recent = || self.is_young(topic, queue_id, memory_bytes).then_some(0);
         if let Some(offset) = self.lane_start(group, topic, queue_id).or_else(recent) {
             return Ok(Some(Start::Fixed(offset)));
         }
@@ -50,6 +50,22 @@ impl QueueLookup {
         let first = self.offset_bounds(topic, queue_id).0;
         let owed = subscribed.transpose()?.into_iter().chain(unseen).min();
         Ok(owed.map(|owed| if owed <= first { Start::Fixed(first) } else { Start::AtLatest(owed) }))
+    }
+
+    /// Returns true if every new consumer group starts at a queue's first message. May block on the disk.
+    pub(crate) fn is_young(&self, topic: &str, queue_id: u32, memory_bytes: u64) -> bool {
+        initial_offset(self.new_group_queue(topic, queue_id.cast_signed()), memory_bytes).is_some()
+    }
+
+    /// Like [`Self::start_of`], for a consumer that pops from the end. As in RocketMQ, it gets the last message too.
+    pub(crate) fn start_of_pop(&self, newcomer: Newcomer<'_>, queue_id: u32) -> Result<u64, Error> {
+        let (first, end) = self.offset_bounds(newcomer.topic, queue_id);
+        let last = end.saturating_sub(1).max(first);
+        Ok(match self.start_of(newcomer, queue_id)? {
+            Some(Start::Fixed(offset)) => offset,
+            Some(Start::AtLatest(offset)) => offset.min(last),
+            None => last,
+        })
     }
 
     /// Returns the start of any reader that may have begun a topic on a broker group whose readers are not known. May block on

@@ -3,20 +3,24 @@
 
 use std::sync::Arc;
 
+use raftmq_access::{Action, Actions, Need};
 use raftmq_broker::Error;
 use raftmq_broker::clients::{Client, Connection, ConsumerData, MessageModel};
 use raftmq_broker::names::check_producer_group;
+use raftmq_broker::queue::retry_queues::popped_topic;
 use raftmq_message::topic::{GROUP_NAME_LEN_MAX, is_retry_queue, is_system_group, validate_topic};
-use raftmq_remoting::body::{HeartbeatData, ProducerData};
+use raftmq_remoting::body::{HeartbeatData, ProducerData, SubscriptionData};
 use raftmq_remoting::codes::{request, response};
 use raftmq_remoting::command::language;
 use raftmq_remoting::fastjson::{self, BodyError};
 use raftmq_remoting::header::UnregisterClientHeader;
 use raftmq_remoting::{Command, Ext};
 
+use super::denied_topics::sender_of;
 use super::group_context::GroupContext;
 use crate::bodies::{consumer_data, consumer_from};
 use crate::limits::{CLIENT_ID_LEN_MAX, HEARTBEAT_GROUPS_MAX};
+use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
 use crate::reply::Refusal;
 
@@ -109,12 +113,9 @@ pub(crate) fn apply_heartbeat(
     Ok(outcome)
 }
 
-/// Creates those of the consumer groups that do not exist yet, if this broker is the leader. Continues after a failure, and
-/// returns the first error.
-pub(crate) async fn create_missing_groups(
-    context: &GroupContext,
-    groups: Vec<String>,
-) -> Result<(), Refusal> {
+/// If this broker is the leader, creates those of the consumer groups that do not exist yet, and stores where they start in new
+/// topics. Continues after a failure, and returns the first error of a creation.
+pub(crate) async fn store_joined_groups(context: &GroupContext, groups: Vec<String>) -> Result<(), Refusal> {
     let mut created = Ok(());
     for group in
         groups.iter().filter(|group| !is_system_group(group) && !context.replica.is_device_group(group))
@@ -126,6 +127,7 @@ pub(crate) async fn create_missing_groups(
             created = created.and(context.create_group(group).await.map(drop));
         }
     }
+    context.broker.begin_subscribed_topics(&groups).await;
     created
 }
 
@@ -174,6 +176,23 @@ pub(crate) fn join_consumer_group(
         context.broker.pull_service().filter_changed(&consumer.group);
     }
     Ok(())
+}
+
+/// Returns true if the sender of a pull could also declare these subscriptions in a heartbeat.
+pub(crate) fn may_subscribe(
+    context: &GroupContext,
+    channel: &Channel,
+    pull: &Command,
+    group: &str,
+    subscriptions: &[SubscriptionData],
+) -> bool {
+    let Some(access) = context.enforced_access() else { return true };
+    sender_of(context, access, channel, pull).is_ok_and(|sender| {
+        subscriptions.iter().all(|data| {
+            let need = Need::topic(popped_topic(group, &data.topic), Actions::of(&[Action::Sub]));
+            sender.require(need, channel.peer.ip()).is_ok()
+        })
+    })
 }
 
 /// Logs, with a rate limit, that a group in a heartbeat was skipped because its name is invalid or it cannot be created. The

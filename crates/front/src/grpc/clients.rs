@@ -22,7 +22,7 @@ use super::call::{Call, RUST_LANGUAGE};
 use super::failure::Failure;
 use super::lite::check_consumer;
 use crate::group::group_context::GroupContext;
-use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups, leave_groups};
+use crate::group::heartbeats::{Heartbeat, apply_heartbeat, leave_groups, store_joined_groups};
 use crate::limits::{
     CLIENT_EXPIRY, EXPRESSION_BYTES_MAX, GRPC_ANSWER_TIME, GRPC_REGISTRATION_INTERVAL, HEARTBEAT_BYTES_MAX,
     HEARTBEAT_GROUPS_MAX,
@@ -252,13 +252,9 @@ pub(super) fn register(context: &Arc<GroupContext>, client: &Arc<GrpcClient>) ->
     }
     outcome.first_refusal?;
     client.state.lock().registered_ms = Some(context.process.uptime_ms());
-    if outcome
-        .groups
-        .iter()
-        .any(|group| !context.state.groups.has(group) || context.state.unused_groups.has(group))
-    {
+    if !outcome.groups.is_empty() {
         let context = context.clone();
-        raftmq_world::spawn(async move { create_missing_groups(&context, outcome.groups).await });
+        raftmq_world::spawn(async move { store_joined_groups(&context, outcome.groups).await });
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Tests where a consumer group starts in queues that are added to its topic, and in topics that a deployment adds.
 
 use raftmq_broker::state::{RETENTION_MS, Topic};
-use raftmq_remoting::body::{ConsumeFromWhere, ConsumeType};
+use raftmq_remoting::body::{ConsumeFromWhere, ConsumeType, MessageModel};
 
 use super::*;
 
@@ -75,8 +75,6 @@ async fn group_gets_all_messages_of_queue_that_was_added_while_it_was_away() {
     assert_eq!(end_offset(&mut f.client().await).await, 3, "other clients are told the real end");
     assert_eq!(end_offset(&mut client).await, 2, "a consumer that chooses the end misses nothing");
     assert_eq!(end_offset(&mut client).await, 3);
-    client.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
-    assert_eq!(first_offset(&mut client, "G").await, Some(2), "it starts after the older messages");
     let from_start =
         ConsumerData { consume_from_where: ConsumeFromWhere::FirstOffset, ..consumer("G", &[("T", "*", 0)]) };
     assert_eq!(client.call_for_code(heartbeat("c", from_start)).await, response::SUCCESS);
@@ -115,15 +113,59 @@ async fn with_old_queue() -> (Fixture, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn push_consumer_that_takes_its_queues_late_gets_the_messages_since_its_heartbeat() {
+async fn push_consumer_that_restarts_before_its_first_query_gets_the_messages_since_its_heartbeat() {
     let (f, mut producer) = with_old_queue().await;
-    let mut client = f.client().await;
-    client.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
-    let subscribed_ms = f.group.clock().now_ms();
-    f.wait_until(|f| f.group.clock().now_ms() > subscribed_ms + 50).await;
+    let mut first_run = f.client().await;
+    first_run.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
+    let stored = [0, 1].map(|queue_id| f.state.offsets.get("G", "T", queue_id));
+    assert_eq!(stored, [Some(0), Some(2)], "a young queue and an idle old one begin together");
+    drop(first_run);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").is_empty()).await;
     send_to(&mut producer, 1).await;
-    assert_eq!(first_offset(&mut client, "G").await, Some(2));
-    f.wait_until(|f| f.state.offsets.get("G", "T", 1) == Some(2)).await;
+    let stored_ms = f.group.clock().now_ms();
+    f.wait_until(|f| f.group.clock().now_ms() > stored_ms + 50).await;
+    let mut second_run = f.client().await;
+    second_run.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
+    assert_eq!(first_offset(&mut second_run, "G").await, Some(2));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heartbeat_stores_an_owed_start_that_is_earlier_than_the_subscription() {
+    let (f, mut client) = with_old_queue().await;
+    f.broker.context.broker.consumer_groups().create_group("G").await.unwrap();
+    send_to(&mut client, 0).await;
+    commit_offset(&mut client, "1").await;
+    send_to(&mut client, 1).await;
+    let stored_ms = f.group.clock().now_ms();
+    f.wait_until(|f| f.group.clock().now_ms() > stored_ms + 50).await;
+    client.call_ok(heartbeat("c", consumer("G", &[("T", "*", 0)]))).await;
+    assert_eq!(first_offset(&mut client, "G").await, Some(2), "it starts after the older messages");
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heartbeat_stores_no_start_for_a_consumer_that_chooses_its_own() {
+    let (f, _producer) = with_old_queue().await;
+    let of = |group| consumer(group, &[("T", "*", 0)]);
+    for data in [
+        ConsumerData { consume_from_where: ConsumeFromWhere::FirstOffset, ..of("first") },
+        ConsumerData { consume_type: ConsumeType::Actively, ..of("pull") },
+        ConsumerData { message_model: MessageModel::Broadcasting, ..of("broadcast") },
+    ] {
+        let group = data.group_name.clone();
+        f.client().await.call_ok(heartbeat("c", data)).await;
+        assert!(f.state.groups.has(&group) && !f.state.offsets.has_begun(&group, "T"), "{group}");
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heartbeat_of_a_consumer_that_pops_keeps_the_last_message_for_it() {
+    let (f, mut client) = with_old_queue().await;
+    let data = ConsumerData { consume_type: ConsumeType::Pop, ..consumer("G", &[("T", "*", 0)]) };
+    client.call_ok(heartbeat("c", data)).await;
+    assert_eq!(f.state.offsets.get("G", "T", 1), Some(1));
     f.stop().await;
 }
 
@@ -141,9 +183,8 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     let _first = deploy("first", ConsumeFromWhere::FirstOffset, ConsumeType::Passively).await;
     let _time = deploy("time", ConsumeFromWhere::Timestamp, ConsumeType::Passively).await;
     let [mut puller, old] = deploy("pull", ConsumeFromWhere::LastOffset, ConsumeType::Actively).await;
-    // The deploy task goes through the consumer groups in the order of their names, so this one comes last.
-    let _last = deploy("z", ConsumeFromWhere::LastOffset, ConsumeType::Passively).await;
-    f.wait_until(|f| f.state.offsets.get("z", "T", 1).is_some()).await;
+    let _last = deploy("last", ConsumeFromWhere::LastOffset, ConsumeType::Passively).await;
+    assert_eq!(f.state.offsets.get("last", "T", 1), Some(2));
     for group in ["first", "time", "pull"] {
         assert_eq!(first_offset(&mut producer, group).await, None, "{group}");
     }
@@ -167,10 +208,11 @@ async fn added_topic_starts_where_its_own_subscribers_ask() {
     assert_eq!(answer.next_begin_offset, 2, "also if it asks for the end over a new connection");
 
     let mut fresh = f.client().await;
-    fresh.call_ok(heartbeat("fresh", consumer("G", &[("T", "*", 0)]))).await;
+    let lite = ConsumerData { consume_type: ConsumeType::Actively, ..consumer("G", &[("T", "*", 0)]) };
+    fresh.call_ok(heartbeat("fresh", lite)).await;
     assert_eq!(first_offset(&mut fresh, "G").await, None);
     let mut first_pull = pull("T", end_offset(&mut fresh).await, 0, "*");
-    first_pull.ext.set("queueId", "1");
+    first_pull.ext.set("queueId", "1").set("sysFlag", "20");
     fresh.call(first_pull).await;
     send_to(&mut producer, 1).await;
     assert_eq!(

@@ -3,6 +3,8 @@
 
 use raftmq_remoting::body::ConsumerRunningInfo;
 
+use super::denied_topics::start_secured;
+use super::shares::by;
 use super::test_cluster::TestCluster;
 use super::*;
 
@@ -163,5 +165,26 @@ async fn follower_that_serves_reads_refreshes_subscriptions() {
     reader.write([pull_with_version(6, "0")]).await;
     reader.answer_refresh(0, running_info(6, "TagA")).await;
     assert_eq!(message_bodies(&reader.next().await.body), [b"zero"]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refresh_registers_no_topic_that_a_heartbeat_could_not() {
+    let (cluster, leader) = start_secured(|_| ()).await;
+    let broker = &leader.context.broker;
+    store_topic(broker, raftmq_broker::state::Topic::new("T", 1, 6)).await.unwrap();
+    let mut client = Client::connect(leader.address).await;
+    client.call_ok(by("other", heartbeat("c", consumer("G", &[("T", "*", 5)])))).await;
+    for (topic, code, topics) in [
+        ("Payroll", response::SUBSCRIPTION_NOT_LATEST, &["T"][..]),
+        ("News", response::PULL_NOT_FOUND, &["News", "T"]),
+    ] {
+        client.write([by("other", pull_with_version(6, "0"))]).await;
+        let subscription_set = consumer("G", &[("T", "*", 6), (topic, "*", 6)]).subscription_data_set;
+        let info = ConsumerRunningInfo { subscription_set, ..Default::default() };
+        client.answer_refresh(response::SUCCESS, info.to_json().unwrap()).await;
+        assert_eq!(client.next().await.code, code, "{topic}");
+        assert_eq!(broker.clients().subscribed_topics("G"), topics);
+    }
     cluster.stop().await;
 }

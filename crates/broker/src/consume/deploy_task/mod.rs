@@ -5,7 +5,6 @@
 //! | `task` | runs the steps in the modules below, and those of `consume/broadcasters.rs`, once a second |
 //! | `watch` | records which consumers disagree or are drained |
 //! | `filters` | decides which filters are recorded, and for how long |
-//! | `added_topics` | gives a consumer group its offsets in a topic that a deployment adds |
 //! | `release` | delivers deferred messages |
 //! | `lanes` | gives lanes their offsets, ends idle ones, and forgets their old rules |
 //! | `defer_unread` | defers the messages that their owner in a lane set will not read |
@@ -14,7 +13,6 @@
 //! | `inherited` | the consumer groups whose consumers a new leader may not know yet |
 //! | `parts` | the parts of the broker that the steps use |
 
-mod added_topics;
 mod defer_unread;
 mod drains;
 mod filters;

@@ -32,8 +32,6 @@ pub(crate) struct DeployTaskParts<'a, C: Connection> {
     pub(crate) pops: &'a PopService,
     pub(crate) delivery_control: &'a Arc<DeliveryControl>,
     pub(crate) traffic: &'a Traffic,
-    /// The size of the machine's memory, which decides where a new consumer group starts.
-    pub(crate) memory_bytes: u64,
 }
 
 impl<C: Connection> DeployTaskParts<'_, C> {

@@ -8,7 +8,6 @@ use futures_util::FutureExt;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
-use super::added_topics::begin_added_topics;
 use super::drains::has_messages;
 use super::filters::{contested_filters, forget_passed_filters, running_flags};
 use super::inherited::Inherited;
@@ -172,12 +171,7 @@ impl Watch {
                 .in_time()
                 .await?;
         }
-        match audience.filter(|audience| !is_broadcasting && audience.variants.len() > 1) {
-            Some(audience) if !state.groups.get(name).is_some_and(|group| group.is_ended_lane()) => {
-                begin_added_topics(parts, leadership, name, &audience).await
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Removes the floors of resets from which their consumer groups have moved on, or whose consumers have all left.

@@ -56,6 +56,12 @@ impl GroupPlace<'_> {
         after_restores.fold(self.commit_after_deletion(offset), u64::min)
     }
 
+    /// Returns true if a running member may still have an offset from before a deletion or a restore.
+    pub(crate) fn may_have_old_offset(&self) -> bool {
+        self.recent().offset_at_deletion(self.group, self.topic, self.queue_id).is_some()
+            || RestoredPlace::all(self).any(|restored| restored.is_checked(false))
+    }
+
     /// Returns true if a follower would send the consumer to the leader.
     pub(crate) fn needs_leader(&self, is_broadcast: bool) -> bool {
         RestoredPlace::all(self).any(|restored| restored.needs_leader(is_broadcast))

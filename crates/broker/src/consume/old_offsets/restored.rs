@@ -45,7 +45,7 @@ impl<'a> RestoredPlace<'a> {
         self.is_checked(is_broadcast) && !self.held.is_marked()
     }
 
-    fn is_checked(&self, is_broadcast: bool) -> bool {
+    pub(super) fn is_checked(&self, is_broadcast: bool) -> bool {
         let is_tool = is_system_group(self.place.group) && !self.is_light_queue();
         !is_tool && (self.age_ms < RUNNING_MS_MAX || is_broadcast && self.is_registered())
     }

@@ -31,9 +31,10 @@ use crate::produce::send::FailedDelivery;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
 use crate::queue::queues::QueueLookup;
+use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, retry_queue_count};
 use crate::queue::sources::Obstacle;
-use crate::queue::starts::{Newcomer, Start};
+use crate::queue::starts::Newcomer;
 use crate::replica::Replica;
 use crate::state::{
     DeferredCommand, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
@@ -451,16 +452,17 @@ impl<'a> SubscriptionPlan<'a> {
             // No orderly consumer will take these messages again, so they have to become retries.
             self.round.push(PopCommand::pass(self.queue_of(source), from..from, false));
         }
-        let is_complete = self.sources.replica.store().has_dispatched_all();
         let (min, max) = self.sources.queues.offset_bounds(&topic.name, source.queue_id);
-        if from > max && is_complete && leases.is_none() {
+        let queue = QueueReader::new(&self.sources.replica, &topic.name, source.queue_id);
+        let is_beyond_end = from > max && queue.is_beyond_end(from);
+        if is_beyond_end && leases.is_none() {
             // Such an offset is from a deleted or lost queue, so it says nothing about this one.
             self.round.push(PopCommand::pass(self.queue_of(source), from..min, receive.is_orderly));
             self.cursors.insert(source, min);
             self.has_more = true;
         }
         if from >= max {
-            self.looks_again |= from > max && !is_complete;
+            self.looks_again |= from > max && !is_beyond_end;
             return Ok(());
         }
         if self.round.cost >= ROUND_COST_MAX + PULL_COST_MAX {
@@ -554,17 +556,12 @@ impl<'a> SubscriptionPlan<'a> {
         let age = self.sources.delivery_control.subscriptions.subscription_age(self.group, &topic.name);
         let subscribed_ms = age.map(|age| replica.group().clock().now_ms() - age.as_millis() as i64);
         let first_offset = |queue_id: u32| {
-            let (first, end) = queues.offset_bounds(&topic.name, queue_id);
-            let last = end.saturating_sub(1).max(first);
+            let first = queues.offset_bounds(&topic.name, queue_id).0;
             let offset = match start {
                 StartAt::Last { memory_bytes } if is_topic_new => {
                     let newcomer =
                         Newcomer { group: self.group, topic: &topic.name, subscribed_ms, memory_bytes };
-                    match queues.start_of(newcomer, queue_id)? {
-                        Some(Start::Fixed(offset)) => offset,
-                        Some(Start::AtLatest(offset)) => offset.min(last),
-                        None => last,
-                    }
+                    queues.start_of_pop(newcomer, queue_id)?
                 }
                 _ => queues.lane_start(self.group, &topic.name, queue_id).unwrap_or(first),
             };

@@ -11,7 +11,7 @@ use raftmq_remoting::header::{ConsumerGroupHeader, HeartbeatResponse, Unregister
 use raftmq_remoting::{Command, Ext, fastjson};
 
 use crate::group::group_context::GroupContext;
-use crate::group::heartbeats::{Heartbeat, apply_heartbeat, create_missing_groups, leave_groups};
+use crate::group::heartbeats::{Heartbeat, apply_heartbeat, leave_groups, store_joined_groups};
 use crate::network::channel::Channel;
 use crate::network::client_connection::ClientConnection;
 use crate::reply::{HandlerResult, Refusal, Reply};
@@ -31,7 +31,7 @@ pub(crate) async fn heartbeat(
         Command { language: command.language, version: command.version, ..forwarded },
     );
     // Groups are created last, so that the client is registered even if a creation fails.
-    let created = create_missing_groups(context, outcome.groups).await;
+    let created = store_joined_groups(context, outcome.groups).await;
     outcome.first_refusal.and(created)?;
     let answer = HeartbeatResponse { supports_v2: true, subscription_changed: true };
     Reply::with_fields(answer.to_ext())

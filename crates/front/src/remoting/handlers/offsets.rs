@@ -47,10 +47,12 @@ pub(crate) async fn query_consumer_offset(
     let header = QueryConsumerOffsetHeader::decode(command)?;
     let group = &header.consumer_group;
     let topic = &header.topic;
-    let committed = u32::try_from(header.queue_id)
-        .ok()
-        .and_then(|queue_id| context.broker.offsets().get(group, topic, queue_id));
-    if let Some(committed) = committed {
+    let committed = || context.broker.offsets().get(group, topic, u32::try_from(header.queue_id).ok()?);
+    let wants_start = header.set_zero_if_not_found != Some(false);
+    if wants_start && committed().is_none() {
+        context.broker.begin_queried_topic(group, topic).await;
+    }
+    if let Some(committed) = committed() {
         // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.
         if header.queue_id == 0 && context.replica.is_light_queue(topic) && context.leader_term().is_ok() {
             context.broker.offsets().apply_reset(NO_CONNECTION, group, topic, 0, committed.cast_signed());
@@ -59,7 +61,7 @@ pub(crate) async fn query_consumer_offset(
         return offset_reply(committed);
     }
     let mut first = None;
-    if header.set_zero_if_not_found != Some(false) {
+    if wants_start {
         // Without this wait, a queue whose messages were only just acknowledged could look empty.
         context.replica.wait_until_visible().await;
         context.leader_term()?;

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use raftmq_broker::clients::ConsumeType;
 use raftmq_broker::consume::old_offsets::Requester;
-use raftmq_broker::queue::starts::{Newcomer, Start};
+use raftmq_broker::queue::starts::Start;
 use raftmq_broker::state::{BroadcasterKey, ReaderKey};
 use raftmq_message::topic::is_retry_queue;
 use raftmq_remoting::codes::response;
 use raftmq_remoting::header::{PullHeader, QueryConsumerOffsetHeader, pull_flag};
-use raftmq_store::Boundary;
 
 use crate::group::group_context::GroupContext;
 use crate::group::late_starts::{FirstPull, LateStart, Starter};
@@ -22,25 +21,10 @@ const ARRIVAL_TIME: Duration = Duration::from_secs(120);
 
 /// May block on the disk.
 fn start_of(context: &GroupContext, group: &str, topic: &str, queue_id: i32) -> Option<Start> {
-    let queues = context.broker.queues();
-    let id = queues.existing_queue_id(topic, queue_id)?;
-    let age = context.broker.clients().added_topic_age(group, topic);
-    let subscribed_ms = age.map(|age| context.replica.group().clock().now_ms() - age.as_millis() as i64);
-    let newcomer = Newcomer { group, topic, subscribed_ms, memory_bytes: context.process.world.memory_bytes };
-    let start = queues.start_of(newcomer, id).unwrap_or(Some(Start::Fixed(0)));
+    let id = context.broker.queues().existing_queue_id(topic, queue_id)?;
+    let start = context.broker.start_of(group, topic, id);
     // Clients begin a retry queue at its start.
     start.filter(|start| matches!(start, Start::Fixed(_)) || !is_retry_queue(topic))
-}
-
-/// Returns the offset of the first message since a consumer group subscribed, if there is one and the group starts at the end.
-/// A client can take its queues many seconds after its heartbeat. May block on the disk.
-fn subscribed_start(context: &GroupContext, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
-    let queues = context.broker.queues();
-    let age =
-        context.broker.clients().age_of_start_at_end(group, topic).filter(|_| !is_retry_queue(topic))?;
-    let since_ms = context.replica.group().clock().now_ms() - age.as_millis() as i64;
-    let offset = queues.offset_at_time(topic, queue_id, since_ms, Boundary::Lower).ok()?;
-    (offset < queues.offset_bounds(topic, queue_id).1).then_some(offset)
 }
 
 /// Returns the start of a broadcasting consumer that may have begun on a silent broker group while this one was away. May block
@@ -66,16 +50,7 @@ pub(super) fn start_offset(
             context.broker.note_offset_query(connection, topic, queue_id.cast_unsigned(), start.offset());
             return Some(start.offset());
         }
-        None => {
-            if let Some(id) = context.broker.queues().existing_queue_id(topic, *queue_id)
-                && let Some(offset) = subscribed_start(context, group, topic, id)
-            {
-                context.broker.note_offset_query(connection, topic, id, offset);
-                keep_start(context, connection, group, topic, id, offset);
-                return Some(offset);
-            }
-            None
-        }
+        None => None,
     };
     context.late_starts.offer(Starter { connection, topic, queue_id: *queue_id }, late);
     None
@@ -292,8 +267,7 @@ fn keep_start(context: &GroupContext, connection: u64, group: &str, topic: &str,
     }
     let start = |id: u32| {
         let owed = start_of(context, group, topic, id.cast_signed()).map(Start::offset);
-        owed.or_else(|| subscribed_start(context, group, topic, id))
-            .unwrap_or_else(|| broker.queues().offset_bounds(topic, id).1)
+        owed.unwrap_or_else(|| broker.queues().offset_bounds(topic, id).1)
     };
     let queues = 0..context.state.topics.get(topic).map_or(0, |topic| topic.read_queues);
     let starts: Vec<_> = queues.map(|id| (id, if id == queue_id { offset } else { start(id) })).collect();

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use raftmq_access::{Action, Actions, Need};
 use raftmq_remoting::body::{ConsumeType, ConsumerData, MessageModel, RunningConsumer};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::command::language;
@@ -14,9 +13,8 @@ use raftmq_remoting::{Command, fastjson};
 use tokio::time::Instant;
 
 use crate::bodies::consumer_from;
-use crate::group::denied_topics::sender_of;
 use crate::group::group_context::GroupContext;
-use crate::group::heartbeats::join_consumer_group;
+use crate::group::heartbeats::{join_consumer_group, may_subscribe};
 use crate::limits::{HEARTBEAT_BYTES_MAX, SUBSCRIPTION_REFRESH_TIMEOUT};
 use crate::network::calls::running_info_request;
 use crate::network::channel::Channel;
@@ -108,15 +106,7 @@ impl Stranger {
     /// Makes the checks of a heartbeat that the pull has not passed already.
     fn may_join(&self, consumer: &ConsumerData) -> bool {
         let Self { context, channel, pull, group, .. } = self;
-        let is_permitted = context.enforced_access().is_none_or(|access| {
-            sender_of(context, access, channel, pull).is_ok_and(|sender| {
-                consumer.subscription_data_set.iter().all(|data| {
-                    sender
-                        .require(Need::topic(&data.topic, Actions::of(&[Action::Sub])), channel.peer.ip())
-                        .is_ok()
-                })
-            })
-        });
-        is_permitted && context.broker.consumer_groups().check_joinable(group).is_ok()
+        may_subscribe(context, channel, pull, group, &consumer.subscription_data_set)
+            && context.broker.consumer_groups().check_joinable(group).is_ok()
     }
 }

@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 
 use crate::bodies::subscription_from;
 use crate::group::group_context::GroupContext;
-use crate::group::heartbeats::join_consumer_group;
+use crate::group::heartbeats::{join_consumer_group, may_subscribe};
 use crate::group::subscription_refreshes::EnqueueOutcome;
 use crate::limits::{HEARTBEAT_BYTES_MAX, SUBSCRIPTION_REFRESH_TIMEOUT};
 use crate::network::calls::running_info_request;
@@ -71,9 +71,10 @@ fn wait_for_refresh(context: &Arc<GroupContext>, channel: &Arc<Channel>, command
         EnqueueOutcome::First(delay_ms) => {
             let context = context.clone();
             let channel = channel.clone();
+            let signed = command.with_own_memory();
             raftmq_world::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-                refresh_and_serve(&context, &channel, &client, &group).await;
+                refresh_and_serve(&context, &channel, &signed, &client, &group).await;
             });
         }
     }
@@ -84,11 +85,12 @@ fn wait_for_refresh(context: &Arc<GroupContext>, channel: &Arc<Channel>, command
 async fn refresh_and_serve(
     context: &Arc<GroupContext>,
     channel: &Arc<Channel>,
+    first_pull: &Command,
     client: &Client<ClientConnection>,
     group: &str,
 ) {
     context.subscription_refreshes.record_request(channel.id, group, context.process.uptime_ms());
-    match refresh_subscriptions(context, client, group).await {
+    match refresh_subscriptions(context, channel, first_pull, client, group).await {
         Ok(()) => tracing::debug!(group, client = %client.id, "a client was asked for its subscriptions"),
         Err(error) => {
             tracing::debug!(group, client = %client.id, error, "a client has not reported its subscriptions")
@@ -107,12 +109,17 @@ async fn refresh_and_serve(
 /// Asks a client for its subscriptions in a group, and registers them.
 async fn refresh_subscriptions(
     context: &GroupContext,
+    channel: &Channel,
+    pull: &Command,
     client: &Client<ClientConnection>,
     group: &str,
 ) -> Result<(), String> {
     let running: RunningSubscriptions = ask_running_info(client, group).await?;
     if running.subscription_set.is_empty() {
         return Err("the answer contains no subscriptions".to_owned());
+    }
+    if !may_subscribe(context, channel, pull, group, &running.subscription_set) {
+        return Err("its user may not consume all of these topics".to_owned());
     }
     // The client may have left the group meanwhile.
     let member = context

@@ -1,0 +1,190 @@
+//! Stores the start of a consumer group whose subscribers start at the end of a topic.
+//!
+//! A client can take a queue long after its heartbeat. During a deployment, it even leaves queues to older consumers that never
+//! read them. So the end that counts is the one at the time of the subscription. Any other consumer chooses its own start.
+
+use std::sync::Arc;
+
+use raftmq_raft::{Change, Purpose};
+
+use super::Broker;
+use crate::clients::{Connection, SubscriptionLookup};
+use crate::consume::offsets::split_into_batches;
+use crate::consume::owed::is_bound;
+use crate::error::Error;
+use crate::leader::{Entry, Leadership, in_time};
+use crate::queue::queues::QueueLookup;
+use crate::queue::retry_names::is_retry_queue;
+use crate::queue::starts::{Newcomer, Start};
+use crate::state::{OffsetCommit, PopCommand, Pops, Topic};
+
+/// The queues of one topic in which a consumer group needs its first offsets.
+#[derive(Clone)]
+struct Beginning {
+    topic: Arc<Topic>,
+    queue_ids: Vec<u32>,
+    subscribed_ms: Option<i64>,
+    /// True if a deployment has added the topic.
+    is_added: bool,
+    /// As in RocketMQ, a new consumer group that pops gets each queue's last message.
+    gets_last_message: bool,
+}
+
+impl<C: Connection> Broker<C> {
+    /// Returns where a consumer group starts in a queue in which it has no offset, or `None` if the consumer is free to choose. A
+    /// queue that cannot be read is owed whole. May block on the disk.
+    pub fn start_of(&self, group: &str, topic: &str, queue_id: u32) -> Option<Start> {
+        let subscribed_ms = self.subscribed_ms(group, topic);
+        let newcomer = Newcomer { group, topic, subscribed_ms, memory_bytes: self.memory_bytes };
+        self.queues.start_of(newcomer, queue_id).unwrap_or(Some(Start::Fixed(0)))
+    }
+
+    fn subscribed_ms(&self, group: &str, topic: &str) -> Option<i64> {
+        let now_ms = self.replica.group().clock().now_ms();
+        let age = match self.clients.starts_at_queue_end(group, topic) {
+            true => self.clients.subscription_age(group, topic),
+            false => self.clients.added_topic_age(group, topic),
+        };
+        // Both clocks are rounded, and an early start is the safe one.
+        age.map(|age| now_ms - age.as_millis() as i64 - 1)
+    }
+
+    /// Begins the topics of some consumer groups after a heartbeat. After a failure, the next heartbeat or read tries again.
+    pub async fn begin_subscribed_topics(&self, groups: &[String]) {
+        let begin_all = async {
+            for group in groups.iter().filter(|group| self.can_begin(group)) {
+                let topics = self.clients.subscribed_topics(group);
+                let beginnings = topics.iter().filter_map(|topic| self.beginning(group, topic));
+                let due = beginnings.filter(|beginning| !self.may_keep_offsets(group, beginning)).collect();
+                self.begin(group, due).await;
+            }
+        };
+        drop(in_time(begin_all).await);
+    }
+
+    /// Begins a topic for a consumer that has asked for its offset, and so has none of its own.
+    pub async fn begin_queried_topic(&self, group: &str, topic: &str) {
+        if self.can_begin(group) {
+            drop(in_time(self.begin(group, Vec::from_iter(self.beginning(group, topic)))).await);
+        }
+    }
+
+    fn can_begin(&self, group: &str) -> bool {
+        self.replica.is_serving_leader()
+            && !self.replica.is_returning()
+            && self.replica.state().groups.get(group).is_some_and(|group| !group.is_ended_lane())
+            && !self.clients.is_broadcasting(group)
+    }
+
+    fn beginning(&self, group: &str, name: &str) -> Option<Beginning> {
+        let topic = self.replica.state().topics.get(name).filter(|_| !is_retry_queue(name))?;
+        let is_missing = |queue_id: &u32| self.offsets.get(group, name, *queue_id).is_none();
+        let queue_ids: Vec<_> = (0..topic.read_queues).filter(is_missing).collect();
+        if queue_ids.is_empty()
+            || !self.clients.starts_at_queue_end(group, name)
+            || is_bound(&self.replica, group, name)
+        {
+            return None;
+        }
+        let pops = self.consumer_groups.request_mode(group, name).is_pop || self.clients.has_popper(group);
+        // A pop begins an added queue at its first message.
+        if pops && queue_ids.len() < topic.read_queues as usize {
+            return None;
+        }
+        let subscribed_ms = self.subscribed_ms(group, name);
+        let is_added = self.clients.added_topic_age(group, name).is_some();
+        Some(Beginning { topic, queue_ids, subscribed_ms, is_added, gets_last_message: pops })
+    }
+
+    /// Returns true if a consumer may have been running since before a deletion or a restore. It would be sent back to the stored
+    /// start, and skip what has arrived before its heartbeat.
+    fn may_keep_offsets(
+        &self,
+        group: &str,
+        Beginning { topic, queue_ids, is_added, .. }: &Beginning,
+    ) -> bool {
+        !is_added
+            && queue_ids.iter().any(|id| self.group_place(0, group, &topic.name, *id).may_have_old_offset())
+    }
+
+    async fn begin(&self, group: &str, beginnings: Vec<Beginning>) {
+        if !beginnings.is_empty()
+            && let Err(error) = Box::pin(self.store_starts(group, beginnings)).await
+        {
+            tracing::debug!(%error, group, "the start of a consumer group is stored later");
+        }
+    }
+
+    async fn store_starts(&self, group: &str, beginnings: Vec<Beginning>) -> Result<(), Error> {
+        let mut leadership = Leadership::current(&self.replica)?;
+        // Without this wait, a queue whose messages were only just acknowledged could look empty.
+        self.replica.wait_until_visible().await;
+        let queues = self.queues.clone();
+        let reader = group.to_owned();
+        let memory_bytes = self.memory_bytes;
+        let find = move |beginning: Beginning| {
+            let starts = beginning.starts(&queues, &reader, memory_bytes);
+            starts.map(|starts| (beginning.topic, starts))
+        };
+        let found: Result<Vec<_>, Error> =
+            self.replica.read(move |_| beginnings.into_iter().map(find).collect()).await?;
+        let mut found = found?;
+        found.retain(|(_, starts)| !starts.is_empty());
+        if found.is_empty() {
+            return Ok(());
+        }
+        // Deletions take this lock too.
+        let lock = leadership.lock_commits().await;
+        let state = self.replica.state();
+        let is_unchanged = |topic: &Arc<Topic>| {
+            state.groups.has(group)
+                && state.topics.get(&topic.name).is_some_and(|now| Arc::ptr_eq(&now, topic))
+        };
+        let starts: Vec<_> = found
+            .into_iter()
+            .filter(|(topic, _)| is_unchanged(topic))
+            .flat_map(|(_, starts)| starts)
+            .collect();
+        self.offsets.check_offset_limit(&starts)?;
+        for batch in split_into_batches(starts.into_iter()) {
+            let commands =
+                batch.chunk_by(|one, next| one.topic == next.topic).map(|starts| PopCommand::Start {
+                    group: group.to_owned(),
+                    topic: starts[0].topic.clone(),
+                    offsets: starts.iter().map(|start| (start.queue_id, start.offset)).collect(),
+                });
+            if let Some(change) = Change::from_commands::<Pops>(commands)? {
+                lock.write(Entry::Change(Purpose::Consumption, change)).await.stored()?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Beginning {
+    /// May block on the disk.
+    fn starts(
+        &self,
+        queues: &QueueLookup,
+        group: &str,
+        memory_bytes: u64,
+    ) -> Result<Vec<OffsetCommit>, Error> {
+        let topic = &self.topic.name;
+        // A young topic begins at its first messages anyway, but a deployment can outlast its youth.
+        if !self.is_added && self.queue_ids.iter().all(|id| queues.is_young(topic, *id, memory_bytes)) {
+            return Ok(Vec::new());
+        }
+        let newcomer = Newcomer { group, topic, subscribed_ms: self.subscribed_ms, memory_bytes };
+        let start = |&queue_id: &u32| {
+            let offset = match self.gets_last_message {
+                true => queues.start_of_pop(newcomer, queue_id)?,
+                false => {
+                    let end = queues.offset_bounds(topic, queue_id).1;
+                    queues.start_of(newcomer, queue_id)?.map_or(end, Start::offset)
+                }
+            };
+            Ok(OffsetCommit { group: group.to_owned(), topic: topic.clone(), queue_id, offset })
+        };
+        self.queue_ids.iter().map(start).collect()
+    }
+}
