@@ -1,6 +1,7 @@
 //! Queries about registered clients, their groups and their subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -242,6 +243,18 @@ impl<C: Connection> ClientRegistry<C> {
         let mut clients: Vec<_> = newest.map(|member| member.client.clone()).collect();
         clients.sort_unstable_by(|a, b| a.id.cmp(&b.id));
         clients
+    }
+
+    /// Returns the address of a consumer's newest open connection to each broker, with the time of its last heartbeat there.
+    pub(crate) fn heartbeats_of(&self, group: &str, id: &str) -> BTreeMap<SocketAddr, u64> {
+        let tables = self.tables.lock();
+        let Some(members) = tables.consumers.get(group).map(|group| &group.members) else {
+            return BTreeMap::new();
+        };
+        let is_newest =
+            |connection: &C| !connection.is_closed() && !members.has_newer_connection(id, connection.id());
+        let newest = members.with_client_id(id).filter(|member| is_newest(&member.client.connection));
+        newest.map(|member| (member.client.connection.address(), member.last_heartbeat_ms)).collect()
     }
 
     /// Calls `visit` with each consumer group and each topic that it subscribes to.

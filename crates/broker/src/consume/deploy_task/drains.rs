@@ -24,6 +24,8 @@ const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 struct Process {
     /// Empty until the consumer has registered with this leader.
     connections: BTreeSet<SocketAddr>,
+    /// Later connections with its client id, each with the time of the first heartbeat that was seen there.
+    newcomers: BTreeMap<SocketAddr, u64>,
     since: Instant,
     is_connected: bool,
     /// True if the consumer was not registered here at first, so the one that comes may be its successor.
@@ -33,6 +35,22 @@ struct Process {
 }
 
 impl Process {
+    /// Takes the connections of its client id with their last heartbeats. A new one can be a successor's while the old ones are
+    /// half open, so it counts only after a later heartbeat over an old one.
+    fn note_connections(&mut self, present: &BTreeMap<SocketAddr, u64>) {
+        if self.connections.is_empty() {
+            return self.connections.extend(present.keys());
+        }
+        self.connections.retain(|address| present.contains_key(address));
+        self.newcomers.retain(|address, _| present.contains_key(address));
+        let alive_ms = self.connections.iter().map(|address| present[address]).max();
+        for (address, heartbeat_ms) in present {
+            if Some(*self.newcomers.entry(*address).or_insert(*heartbeat_ms)) < alive_ms {
+                self.connections.insert(*address);
+            }
+        }
+    }
+
     fn may_be_successor(&self) -> bool {
         self.is_late || self.is_inherited && self.since.elapsed() < TAKEOVER_TIME
     }
@@ -78,16 +96,12 @@ impl Drains {
         let Some(group) = parts.replica.state().groups.get(name) else { return Ok(()) };
         let processes = self.running.entry(name.to_owned()).or_default();
         processes.retain(|id, _| group.draining().any(|draining| draining == id));
-        let clients = parts.clients.consumer_clients(name);
         let mut change = GroupChange::new(name);
         for id in group.draining() {
-            let present: BTreeSet<_> = clients
-                .iter()
-                .filter(|client| *client.id == *id)
-                .map(|client| client.connection.address())
-                .collect();
+            let present = parts.clients.heartbeats_of(name, id);
             let new = || Process {
                 connections: BTreeSet::new(),
+                newcomers: BTreeMap::new(),
                 since: Instant::now(),
                 is_connected: false,
                 is_late: present.is_empty(),
@@ -101,11 +115,11 @@ impl Drains {
                     true
                 }
                 true => present.is_empty() && process.since.elapsed() >= UNSEEN_TIME_MAX,
-                false => process.connections.is_disjoint(&present),
+                false => !process.connections.iter().any(|address| present.contains_key(address)),
             };
             process.is_connected = !has_ended && !present.is_empty();
             if !has_ended {
-                process.connections = present;
+                process.note_connections(&present);
             } else if !parts.groups.drains.is_elsewhere(name, id, |drain| drain.is_connected) {
                 change.undrain.push(id.to_owned());
                 let notice = DrainProgress {
@@ -146,4 +160,27 @@ pub(super) fn has_messages<C: Connection>(
     let mut topics = names.iter().filter_map(|name| state.topics.get(name));
     leases.iter().any(|(.., leases)| leases.leases().any(|lease| lease.terms.owner == owner))
         || topics.any(|topic| (0..topic.read_queues).any(|queue_id| is_unfinished(&topic.name, queue_id)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn new_connection_belongs_to_a_process_that_has_outlived_its_first_heartbeat() {
+        let [old, new] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let mut process = Process {
+            connections: BTreeSet::new(),
+            newcomers: BTreeMap::new(),
+            since: Instant::now(),
+            is_connected: true,
+            is_late: false,
+            is_inherited: false,
+        };
+        process.note_connections(&[(old, 10)].into());
+        for (old_ms, new_ms, is_own) in [(10, 20, false), (10, 50, false), (40, 50, true)] {
+            process.note_connections(&[(old, old_ms), (new, new_ms)].into());
+            assert_eq!(process.connections.contains(&new), is_own);
+        }
+    }
 }
