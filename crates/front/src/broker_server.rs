@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use crate::group::broadcasters::{BroadcastProgress, BroadcasterName};
 use crate::group::config::BrokerConfig;
 use crate::group::group_context::GroupContext;
+use crate::group::heartbeats::store_groups_after_elections;
 use crate::group::leader::{RemoteLeader, track_contact};
 use crate::group::neighbours::LocalGroups;
 use crate::group::place_keeper::{keep_broadcast_places, keep_broadcast_starts};
@@ -126,6 +127,7 @@ pub fn start(
     };
     tasks.registrations = Some(spawn(&context, roster::maintain_registrations));
     tasks.background.push(spawn(&context, track_contact));
+    tasks.background.push(spawn(&context, store_groups_after_elections));
     tasks.background.push(spawn(&context, keep_broadcast_places));
     tasks.background.push(spawn(&context, keep_broadcast_starts));
     tasks.background.push(spawn(&context, spread_comparisons::compare_new_topics));

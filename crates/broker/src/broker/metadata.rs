@@ -52,7 +52,10 @@ impl<C: Connection> Broker<C> {
                 Box::pin(self.consumer_groups.change_group(&GroupChange::lane_end(lane))).await?;
             }
         }
-        self.deletions.delete_group(deletion).await
+        let group = deletion.name;
+        self.deletions.delete_group(deletion).await?;
+        self.clients.restart_subscriptions(group);
+        Ok(())
     }
 
     /// Stores a consumer group's request mode. After a change to pull, its retries move ahead of its consumers.

@@ -164,17 +164,25 @@ impl<C: Connection> ConsumerGroup<C> {
     }
 
     fn note_topics(&mut self, running: &[Arc<Subscriptions>]) {
+        // Broadcasting consumers have offsets of their own, so the consumer group is owed nothing for their time.
+        let sharing: Vec<_> =
+            running.iter().filter(|variant| variant.model != MessageModel::Broadcasting).collect();
         let mut subscribers = BTreeMap::new();
-        for topic in running.iter().flat_map(|variant| variant.topics()) {
+        for topic in sharing.iter().flat_map(|variant| variant.topics()) {
             *subscribers.entry(hash_of(topic)).or_insert(0) += 1;
         }
         let now = Instant::now();
         let times = |(hash, variants): (u64, usize)| {
             let known =
                 self.topic_times.get(&hash).copied().unwrap_or(TopicTimes { subscribed: now, added: None });
-            (hash, TopicTimes { added: known.added.or((variants < running.len()).then_some(now)), ..known })
+            (hash, TopicTimes { added: known.added.or((variants < sharing.len()).then_some(now)), ..known })
         };
         self.topic_times = subscribers.into_iter().map(times).collect();
+    }
+
+    pub(super) fn restart_subscriptions(&mut self) {
+        self.topic_times.clear();
+        self.note_topics(&self.running.clone());
     }
 
     /// Returns the subscriptions that a consumer has declared last, over any of its connections.

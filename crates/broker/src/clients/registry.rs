@@ -199,6 +199,16 @@ impl<C: Connection> ClientRegistry<C> {
         Ok(())
     }
 
+    /// Dates the subscriptions of a deleted consumer group from now on, or its successor would replay what it has consumed.
+    pub(crate) fn restart_subscriptions(&self, group: &str) {
+        self.tables
+            .lock()
+            .consumers
+            .get_mut(group)
+            .into_iter()
+            .for_each(ConsumerGroup::restart_subscriptions);
+    }
+
     /// Removes a connection from a producer group, a consumer group, or both. Returns true if the consumer group's members
     /// have to be notified.
     pub fn unregister(&self, connection: u64, producer: Option<&str>, consumer: Option<&str>) -> bool {

@@ -166,14 +166,11 @@ impl QueueLookup {
         if let Some(offset) = self.awaited_offset(ReaderKey { group, topic, broadcaster: None }, queue_id) {
             return Some(offset);
         }
-        let mut commits = self.replica.state().offsets.of_group(group);
-        commits.retain(|commit| commit.topic == topic);
-        if commits.is_empty() {
-            return None;
-        }
+        let commits =
+            self.replica.state().offsets.in_topic(group, topic).filter(|commits| !commits.is_empty())?;
         let mut consumed = 0;
         let mut unconsumed = u64::MAX;
-        for OffsetCommit { queue_id, offset, .. } in commits {
+        for (queue_id, offset) in commits {
             let queue = self.reader(topic, queue_id);
             let last = offset.checked_sub(1).and_then(|last| queue.unit_at(last).ok()?);
             consumed = consumed.max(last.map_or(0, |unit| unit.physical_offset + 1));

@@ -151,6 +151,11 @@ impl Offsets {
         of_group.map(|(topic, queue_id, offset)| commit(group, topic, queue_id, *offset)).collect()
     }
 
+    /// Returns the offsets that `group` has committed in one topic, by queue id.
+    pub(crate) fn in_topic(&self, group: &str, topic: &str) -> Option<BTreeMap<u32, u64>> {
+        self.committed.read().of_topic(group, topic).cloned()
+    }
+
     /// Calls `visit` with each group and topic, and the committed offsets by queue id. It works on a copy, so commits do not wait.
     pub fn for_each_topic(&self, mut visit: impl FnMut(&str, &str, &BTreeMap<u32, u64>)) {
         let committed = self.committed.read().clone();

@@ -131,6 +131,27 @@ pub(crate) async fn store_joined_groups(context: &GroupContext, groups: Vec<Stri
     created
 }
 
+/// Makes up for the heartbeats that have arrived while nobody led. Runs until the task is aborted.
+pub(crate) async fn store_groups_after_elections(context: Arc<GroupContext>) {
+    let mut role = context.replica.watch_role();
+    let mut last_term = None;
+    loop {
+        context.replica.wait_for_return().await;
+        if let Some(term) = context.leader_term().ok().filter(|term| Some(*term) != last_term) {
+            last_term = Some(term);
+            let mut groups = context.broker.clients().consumer_groups();
+            groups.sort_unstable();
+            for group in groups {
+                drop(store_joined_groups(&context, vec![group]).await);
+                tokio::task::yield_now().await;
+            }
+        }
+        if role.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 /// The settings of a new consumer group depend on the types of its topics. Returns false if no consumer has named them yet, or if
 /// only other broker groups have them. The consumer group is then created when it reads here.
 async fn are_topics_known(context: &GroupContext, group: &str) -> bool {

@@ -3,6 +3,7 @@
 use raftmq_broker::state::{RETENTION_MS, Topic};
 use raftmq_remoting::body::{ConsumeFromWhere, ConsumeType, MessageModel};
 
+use super::test_cluster::TestCluster;
 use super::*;
 
 async fn send_to(client: &mut Client, queue_id: i32) {
@@ -167,6 +168,53 @@ async fn heartbeat_of_a_consumer_that_pops_keeps_the_last_message_for_it() {
     client.call_ok(heartbeat("c", data)).await;
     assert_eq!(f.state.offsets.get("G", "T", 1), Some(1));
     f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_leader_stores_the_start_of_a_consumer_whose_heartbeat_no_leader_has_seen() {
+    let cluster = TestCluster::start().await;
+    let leader = cluster.leader().await;
+    let mut producer = cluster.client(leader).await;
+    for topic in ["T", "U"] {
+        producer.call_ok(send(topic, "x")).await;
+    }
+    let mut consumers = Vec::new();
+    for (broker, _) in &cluster.members {
+        for (id, topics) in [("old", &[("U", "*", 0)][..]), ("new", &[("T", "*", 0), ("U", "*", 0)])] {
+            // This only registers a client, as a member does during an election.
+            let mut client = Client::connect(broker.address).await;
+            client.call_ok(heartbeat(id, consumer("Other", &[]))).await;
+            let clients = broker.context.broker.clients();
+            let member = clients.consumer_client("Other", id).unwrap();
+            let data = crate::bodies::consumer_from(&consumer("G", topics));
+            clients.register_consumer(&data, false, &member, broker.context.process.uptime_ms()).unwrap();
+            consumers.push(client);
+        }
+    }
+    cluster.transfer_leadership().await;
+    cluster.wait_until(|cluster| cluster.members[leader].0.state().offsets.get("G", "T", 0) == Some(0)).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscription_of_a_broadcaster_or_of_a_deleted_group_replays_nothing() {
+    for message_model in [MessageModel::Broadcasting, MessageModel::Clustering] {
+        let (f, mut producer) = with_old_queue().await;
+        let mut old = f.client().await;
+        old.call_ok(heartbeat("old", ConsumerData { message_model, ..consumer("G", &[("T", "*", 0)]) }))
+            .await;
+        send_to(&mut producer, 1).await;
+        let stored_ms = f.group.clock().now_ms();
+        f.wait_until(|f| f.group.clock().now_ms() > stored_ms + 50).await;
+        if message_model == MessageModel::Clustering {
+            let ext = [("groupName", "G"), ("cleanOffset", "true")].into_iter().collect();
+            producer.call_ok(Command::request(request::DELETE_SUBSCRIPTIONGROUP, ext)).await;
+        }
+        let mut new = f.client().await;
+        new.call_ok(heartbeat("new", consumer("G", &[("T", "*", 0)]))).await;
+        assert_eq!(first_offset(&mut new, "G").await, Some(3), "{message_model:?}");
+        f.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -139,7 +139,7 @@ impl<'a> GroupPlace<'a> {
         }
         // No tool commits ahead in a retry queue, so this needs no memory of its deletion.
         if QueueKind::of_topic(self.topic).is_retries() && self.queue().is_beyond_end(offset) {
-            return self.stored().start;
+            return self.proven_offset(&self.stored());
         }
         offset
     }
