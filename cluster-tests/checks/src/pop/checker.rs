@@ -7,6 +7,9 @@ use super::history::{
     AckOutcome, Delivery, FinalState, PopGroup, PopHistory, Position, RETRIES_MAX, RecallAnswer,
 };
 
+/// The shortest retention time in a run whose messages expire.
+pub const RETENTION_MIN: Duration = Duration::from_secs(1);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PopRule {
     /// Every message is acknowledged, or becomes a dead letter after its last attempt.
@@ -78,7 +81,9 @@ pub fn check(history: &PopHistory, end: &FinalState, may_expire: bool) -> Vec<(P
     let mut report = |rule, (group, number): (PopGroup, u64), what: &str| {
         violations.push((rule, format!("group {}: message {number} {what}", group.name())));
     };
-    for (key, fate) in &fates {
+    // A send that is repeated after its first attempt has expired is stored again.
+    let is_single = |number| !may_expire || history.send_times.get(&number) < Some(&RETENTION_MIN);
+    for (key, fate) in fates.iter().filter(|((_, number), _)| is_single(*number)) {
         fate.violation(key.0).into_iter().for_each(|(rule, what)| report(rule, *key, &what));
     }
     let is_open = |key, time| !fates.get(&key).is_some_and(|fate| fate.may_be_settled(time));
@@ -157,8 +162,21 @@ mod tests {
             committed: vec![((0, 1), second(5))],
             recalls: [(2, RecallAnswer::Recalled), (3, RecallAnswer::Delivered)].into(),
             next_number: 4,
+            send_times: BTreeMap::new(),
         };
         (history, FinalState { delivered: [3].into(), ..FinalState::default() })
+    }
+
+    #[test]
+    fn only_a_send_that_outlasts_the_retention_may_be_delivered_twice() {
+        for (send_time, may_expire, violations) in
+            [(RETENTION_MIN / 2, true, 1), (RETENTION_MIN, false, 1), (RETENTION_MIN, true, 0)]
+        {
+            let (mut history, end) = correct();
+            history.deliveries.push(Delivery { asked_at: second(9), ..history.deliveries[0].clone() });
+            history.send_times.insert(0, send_time);
+            assert_eq!(check(&history, &end, may_expire).len(), violations);
+        }
     }
 
     #[test]

@@ -108,6 +108,7 @@ impl PopWorkload {
                 ..Default::default()
             };
             let request = pb::SendMessageRequest { messages: vec![message] };
+            let began = self.clock.monotonic();
             for _ in 0..SEND_ATTEMPTS {
                 let responses = calls.call::<pb::SendMessageResponse>(Method::SendMessage, &request).await;
                 if let Some(entry) = responses.and_then(|mut all| all.pop()?.entries.pop()) {
@@ -116,6 +117,7 @@ impl PopWorkload {
                     break;
                 }
             }
+            self.history.lock().send_times.insert(number, self.clock.monotonic() - began);
         }
     }
 

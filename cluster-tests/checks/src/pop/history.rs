@@ -63,6 +63,8 @@ pub(super) enum RecallAnswer {
 pub struct PopHistory {
     /// The numbers of the messages whose sends were confirmed.
     pub(super) stored: BTreeMap<Position, u64>,
+    /// The time from the first attempt of each gRPC send to the end of its last one.
+    pub(super) send_times: BTreeMap<u64, Duration>,
     pub(super) deliveries: Vec<Delivery>,
     /// The committed offsets of the orderly group, with the times of the answers.
     pub(super) committed: Vec<(Position, Duration)>,
