@@ -38,9 +38,7 @@ impl PopPrograms {
         let members = cluster.client_addresses();
         let producers = [
             cluster.start_program(|world| workload.clone().produce(config(world))),
-            cluster.start_program(|world| {
-                workload.clone().produce_with_grpc(config(world).world.network, members.clone())
-            }),
+            cluster.start_program(|world| workload.clone().produce_with_grpc(config(world), members.clone())),
         ];
         let (pushed, own_config) = (workload.clone(), config.clone());
         cluster.start_restartable_program(move |world| {

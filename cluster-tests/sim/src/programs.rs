@@ -11,7 +11,6 @@ use raftmq_checks::ack_gap_monitor::AckGapMonitor;
 use raftmq_checks::deliveries::Deliveries;
 use raftmq_checks::history::ProducerHistory;
 use raftmq_checks::listener::{begin_delivery, recording_listener};
-use raftmq_checks::pop::RETENTION_MIN;
 use raftmq_checks::sequential_producer::{SequentialProducer, WorkloadOptions};
 use raftmq_checks::topic_recreation::TopicRecreation;
 use raftmq_checks::transactions::{self, BegunTransactions};
@@ -350,7 +349,7 @@ pub(crate) async fn change_retention(
         shared.retention.finish_setting(clock.monotonic());
     };
     while !shared.stop.load(Ordering::Relaxed) {
-        set(RETENTION_MIN + Duration::from_millis(random.below(8000))).await;
+        set(Duration::from_millis(1000 + random.below(8000))).await;
         tokio::time::sleep(Duration::from_millis(random.below(5000))).await;
     }
     set(LONG_RETENTION).await;

@@ -4,11 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::history::{
-    AckOutcome, Delivery, FinalState, PopGroup, PopHistory, Position, RETRIES_MAX, RecallAnswer,
+    AckOutcome, Delivery, FinalState, PopGroup, PopHistory, Position, RETRIES_MAX, RecallAnswer, StoredCopy,
 };
-
-/// The shortest retention time in a run whose messages expire.
-pub const RETENTION_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PopRule {
@@ -70,21 +67,33 @@ impl Fate<'_> {
     }
 }
 
+fn fates_by<'a, K: Ord>(
+    history: &'a PopHistory,
+    end: &FinalState,
+    key_of: impl Fn(StoredCopy) -> K,
+) -> BTreeMap<(PopGroup, K), Fate<'a>> {
+    let mut fates = BTreeMap::<_, Fate<'_>>::new();
+    for delivery @ &Delivery { group, number, born_ms, .. } in &history.deliveries {
+        fates.entry((group, key_of(StoredCopy { number, born_ms }))).or_default().deliveries.push(delivery);
+    }
+    for &(group, copy) in &end.dead_letters {
+        fates.entry((group, key_of(copy))).or_default().dead_letters += 1;
+    }
+    fates
+}
+
 /// Returns the violations. If messages `may_expire`, a message that is missing from a topic proves nothing.
 pub fn check(history: &PopHistory, end: &FinalState, may_expire: bool) -> Vec<(PopRule, String)> {
-    let mut fates = BTreeMap::<(PopGroup, u64), Fate<'_>>::new();
-    for delivery in &history.deliveries {
-        fates.entry((delivery.group, delivery.number)).or_default().deliveries.push(delivery);
-    }
-    end.dead_letters.iter().for_each(|key| fates.entry(*key).or_default().dead_letters += 1);
+    let fates = fates_by(history, end, |copy| copy.number);
     let mut violations = Vec::new();
     let mut report = |rule, (group, number): (PopGroup, u64), what: &str| {
         violations.push((rule, format!("group {}: message {number} {what}", group.name())));
     };
-    // A send that is repeated after its first attempt has expired is stored again.
-    let is_single = |number| !may_expire || history.send_times.get(&number) < Some(&RETENTION_MIN);
-    for (key, fate) in fates.iter().filter(|((_, number), _)| is_single(*number)) {
-        fate.violation(key.0).into_iter().for_each(|(rule, what)| report(rule, *key, &what));
+    let copies = fates_by(history, end, |copy| {
+        (copy.number, history.outlived.get(&copy.number).map(|_| copy.born_ms))
+    });
+    for ((group, (number, _)), fate) in copies {
+        fate.violation(group).into_iter().for_each(|(rule, what)| report(rule, (group, number), &what));
     }
     let is_open = |key, time| !fates.get(&key).is_some_and(|fate| fate.may_be_settled(time));
     let kept = |(queue, _): Position| (queue, end.first_offsets.get(&queue).copied().unwrap_or(0));
@@ -147,6 +156,7 @@ mod tests {
         let delivery = |group, number: u64| Delivery {
             group,
             number,
+            born_ms: 0,
             reconsume_times: 0,
             asked_at: second(10 * number),
             received_at: second(10 * number + 1),
@@ -162,20 +172,20 @@ mod tests {
             committed: vec![((0, 1), second(5))],
             recalls: [(2, RecallAnswer::Recalled), (3, RecallAnswer::Delivered)].into(),
             next_number: 4,
-            send_times: BTreeMap::new(),
+            outlived: [].into(),
         };
         (history, FinalState { delivered: [3].into(), ..FinalState::default() })
     }
 
     #[test]
-    fn only_a_send_that_outlasts_the_retention_may_be_delivered_twice() {
-        for (send_time, may_expire, violations) in
-            [(RETENTION_MIN / 2, true, 1), (RETENTION_MIN, false, 1), (RETENTION_MIN, true, 0)]
+    fn only_another_attempt_of_an_outlived_send_may_be_delivered_again() {
+        for (is_outlived, born_ms, reconsume_times, violations) in
+            [(true, 1, 0, 0), (false, 1, 0, 1), (true, 0, 0, 1), (true, 1, RETRIES_MAX + 1, 1)]
         {
             let (mut history, end) = correct();
-            history.deliveries.push(Delivery { asked_at: second(9), ..history.deliveries[0].clone() });
-            history.send_times.insert(0, send_time);
-            assert_eq!(check(&history, &end, may_expire).len(), violations);
+            history.deliveries.push(Delivery { born_ms, reconsume_times, ..history.deliveries[0].clone() });
+            history.outlived.extend(is_outlived.then_some(0));
+            assert_eq!(check(&history, &end, true).len(), violations);
         }
     }
 
@@ -186,7 +196,10 @@ mod tests {
             (|_, _| {}, &[]),
             (|history, _| history.deliveries[0].ack = None, &[PopRule::Settled]),
             (|history, _| history.deliveries[0].reconsume_times = 3, &[PopRule::Settled]),
-            (|_, end| end.dead_letters.push((PopGroup::Concurrent, 0)), &[PopRule::Final]),
+            (
+                |_, end| end.dead_letters.push((PopGroup::Concurrent, StoredCopy { number: 0, born_ms: 0 })),
+                &[PopRule::Final],
+            ),
             (
                 |history, _| {
                     history.deliveries.push(Delivery {
@@ -203,7 +216,7 @@ mod tests {
             (
                 |history, end| {
                     history.deliveries[2].ack = None;
-                    end.dead_letters.push((PopGroup::Orderly, 0));
+                    end.dead_letters.push((PopGroup::Orderly, StoredCopy { number: 0, born_ms: 0 }));
                 },
                 &[],
             ),

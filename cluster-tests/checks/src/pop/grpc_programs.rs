@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_client::ClientConfig;
 use raftmq_grpc::pb::receive_message_response::Content;
 use raftmq_grpc::pb::{self, Code, Resource};
 use raftmq_grpc::records::queue_of_message_group;
-use raftmq_grpc::{Connection, Method, ProtoMessage, duration_of};
+use raftmq_grpc::{Connection, Method, ProtoMessage, duration_of, timestamp_ms};
 use raftmq_world::{Network, Random};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::history::{AckOutcome, Delivery, PopGroup};
-use super::workload::{POISON_ONE_IN, POPPED_TOPIC, PopWorkload, QUEUES, TRY_TIMEOUT, number_in};
+use super::workload::{
+    POISON_ONE_IN, POPPED_TOPIC, PopWorkload, QUEUES, TRY_TIMEOUT, first_offset, number_in,
+};
 use crate::leader_calls::RETRY_PAUSE;
 
 const SEND_ATTEMPTS: usize = 3;
@@ -91,34 +94,44 @@ fn group() -> Option<Resource> {
 impl PopWorkload {
     /// Sends through the members at these addresses until [`stop`](Self::stop) is called. A message that is stored twice would be
     /// acknowledged twice, which the checker reports.
-    pub async fn produce_with_grpc(self, network: Arc<dyn Network>, members: Vec<String>) {
-        let (calls, process) =
-            (MemberCalls::new(network, members, self.random.clone()), self.random.number());
+    pub async fn produce_with_grpc(self, config: ClientConfig, members: Vec<String>) {
+        let calls = MemberCalls::new(config.world.network.clone(), members, self.random.clone());
+        let leader = self.calls(config);
+        let process = self.random.number();
         while self.goes_on_after(300).await {
             let number = self.next_number();
-            let system = pb::SystemProperties {
-                message_id: format!("01{process:016X}{:08X}{number:08X}", self.clock.monotonic().as_secs()),
-                message_group: Some(number.to_string()),
-                ..Default::default()
-            };
-            let message = pb::Message {
-                topic: topic(),
-                system_properties: Some(system),
-                body: number.to_string().into(),
-                ..Default::default()
-            };
-            let request = pb::SendMessageRequest { messages: vec![message] };
-            let began = self.clock.monotonic();
-            for _ in 0..SEND_ATTEMPTS {
+            let id = format!("01{process:016X}{:08X}{number:08X}", self.clock.monotonic().as_secs());
+            let queue = queue_of_message_group(&number.to_string(), QUEUES.unsigned_abs()).cast_signed();
+            let known_end = self.history.lock().confirmed_end(queue);
+            let mut attempts = 0;
+            while attempts < SEND_ATTEMPTS {
+                attempts += 1;
+                let request = Self::send_request(number, &id);
                 let responses = calls.call::<pb::SendMessageResponse>(Method::SendMessage, &request).await;
                 if let Some(entry) = responses.and_then(|mut all| all.pop()?.entries.pop()) {
-                    let queue = queue_of_message_group(&number.to_string(), QUEUES.unsigned_abs());
-                    self.history.lock().stored.insert((queue.cast_signed(), entry.offset), number);
+                    self.history.lock().stored.insert((queue, entry.offset), number);
                     break;
                 }
             }
-            self.history.lock().send_times.insert(number, self.clock.monotonic() - began);
+            if attempts > 1 && first_offset(&leader, queue).await > known_end {
+                self.history.lock().outlived.insert(number);
+            }
         }
+    }
+
+    fn send_request(number: u64, id: &str) -> pb::SendMessageRequest {
+        let system = pb::SystemProperties {
+            message_id: id.to_owned(),
+            message_group: Some(number.to_string()),
+            ..Default::default()
+        };
+        let message = pb::Message {
+            topic: topic(),
+            system_properties: Some(system),
+            body: number.to_string().into(),
+            ..Default::default()
+        };
+        pb::SendMessageRequest { messages: vec![message] }
     }
 
     /// Runs a push consumer. Its leases do not end by time, so a message whose answer is lost stays in flight unless the broker
@@ -171,6 +184,7 @@ impl PopWorkload {
             history.deliveries.push(Delivery {
                 group: PopGroup::Pushed,
                 number: number_in(&body).unwrap_or_default(),
+                born_ms: system.born_timestamp.map_or(0, timestamp_ms),
                 reconsume_times: system.delivery_attempt() - 1,
                 asked_at,
                 received_at: self.clock.monotonic(),

@@ -1,4 +1,4 @@
-//! The events of a pop workload. Every message has a number as its body, and is stored once. Times are monotonic.
+//! The events of a pop workload. Every message has a number as its body. Times are monotonic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,6 +42,8 @@ pub(super) enum AckOutcome {
 pub(super) struct Delivery {
     pub(super) group: PopGroup,
     pub(super) number: u64,
+    /// The broker dates each attempt of a gRPC send, and its retries and dead letters keep that time.
+    pub(super) born_ms: i64,
     pub(super) reconsume_times: i32,
     pub(super) asked_at: Duration,
     pub(super) received_at: Duration,
@@ -63,8 +65,8 @@ pub(super) enum RecallAnswer {
 pub struct PopHistory {
     /// The numbers of the messages whose sends were confirmed.
     pub(super) stored: BTreeMap<Position, u64>,
-    /// The time from the first attempt of each gRPC send to the end of its last one.
-    pub(super) send_times: BTreeMap<u64, Duration>,
+    /// The repeated sends during which the queue has expired beyond its end at their first attempt. Only these may be stored twice.
+    pub(super) outlived: BTreeSet<u64>,
     pub(super) deliveries: Vec<Delivery>,
     /// The committed offsets of the orderly group, with the times of the answers.
     pub(super) committed: Vec<(Position, Duration)>,
@@ -73,15 +75,26 @@ pub struct PopHistory {
 }
 
 impl PopHistory {
+    /// Returns the offset after the last confirmed send to a queue.
+    pub(super) fn confirmed_end(&self, queue: i32) -> i64 {
+        self.stored.range((queue, 0)..(queue + 1, 0)).next_back().map_or(0, |((_, offset), _)| offset + 1)
+    }
+
     pub fn operation_count(&self) -> u64 {
         (self.stored.len() + self.deliveries.len() + self.committed.len() + self.recalls.len()) as u64
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoredCopy {
+    pub(super) number: u64,
+    pub(super) born_ms: i64,
+}
+
 /// The content of the topics after all groups have consumed everything.
 #[derive(Clone, Debug, Default)]
 pub struct FinalState {
-    pub(super) dead_letters: Vec<(PopGroup, u64)>,
+    pub(super) dead_letters: Vec<(PopGroup, StoredCopy)>,
     /// The messages with a delivery time that were delivered.
     pub(super) delivered: BTreeSet<u64>,
     /// The first offset of each popped queue. Messages below it have expired.

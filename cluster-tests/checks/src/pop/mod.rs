@@ -12,6 +12,6 @@ mod grpc_programs;
 mod history;
 mod workload;
 
-pub use checker::{PopRule, RETENTION_MIN, check};
+pub use checker::{PopRule, check};
 pub use history::{FinalState, PopGroup, PopHistory};
 pub use workload::PopWorkload;

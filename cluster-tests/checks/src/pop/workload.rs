@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::history::{
-    AckOutcome, Delivery, FinalState, PopGroup, PopHistory, Position, RETRIES_MAX, RecallAnswer,
+    AckOutcome, Delivery, FinalState, PopGroup, PopHistory, Position, RETRIES_MAX, RecallAnswer, StoredCopy,
 };
 use crate::leader_calls::{LeaderCalls, RETRY_PAUSE};
 use crate::readback::{QueuePart, read_topic};
@@ -66,7 +66,7 @@ impl PopWorkload {
         self.history.lock().clone()
     }
 
-    fn calls(&self, config: ClientConfig) -> LeaderCalls {
+    pub(super) fn calls(&self, config: ClientConfig) -> LeaderCalls {
         LeaderCalls::new(Client::new(config), self.routed_topic, TRY_TIMEOUT)
     }
 
@@ -243,6 +243,7 @@ impl PopWorkload {
             history.deliveries.push(Delivery {
                 group,
                 number: number_in(record.body()).unwrap_or_default(),
+                born_ms: record.born_timestamp_ms(),
                 reconsume_times: record.reconsume_times(),
                 asked_at,
                 received_at: self.clock.monotonic(),
@@ -316,14 +317,14 @@ impl PopWorkload {
             }
             let dead_letters = dlq_topic(group.name());
             if offset(request::GET_MAX_OFFSET, group, &dead_letters, 0).await > 0 {
-                let numbers = numbers_in(&config, &dead_letters, 1).await?;
-                end.dead_letters.extend(numbers.into_iter().map(|number| (group, number)));
+                let copies = copies_in(&config, &dead_letters, 1).await?;
+                end.dead_letters.extend(copies.into_iter().map(|copy| (group, copy)));
             }
         }
-        end.delivered.extend(numbers_in(&config, RECALLED_TOPIC, QUEUES.unsigned_abs()).await?);
+        let delivered = copies_in(&config, RECALLED_TOPIC, QUEUES.unsigned_abs()).await?;
+        end.delivered.extend(delivered.iter().map(|copy| copy.number));
         for queue in 0..QUEUES {
-            end.first_offsets
-                .insert(queue, offset(request::GET_MIN_OFFSET, PopGroup::Orderly, POPPED_TOPIC, queue).await);
+            end.first_offsets.insert(queue, first_offset(&calls, queue).await);
         }
         Ok(end)
     }
@@ -342,21 +343,33 @@ async fn offset_in(calls: &LeaderCalls, request: Command) -> Option<i64> {
     successful(calls, request).await?.ext.get_i64("offset").ok()?
 }
 
+/// Asks for the first offset of a popped queue until a leader answers.
+pub(super) async fn first_offset(calls: &LeaderCalls, queue: i32) -> i64 {
+    loop {
+        let request = offset_request(request::GET_MIN_OFFSET, PopGroup::Orderly, POPPED_TOPIC, queue);
+        match offset_in(calls, request).await {
+            Some(offset) => return offset,
+            None => sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
 pub(super) fn number_in(body: &[u8]) -> Option<u64> {
     std::str::from_utf8(body).ok()?.parse().ok()
 }
 
-async fn numbers_in(config: &ClientConfig, topic: &str, queues: u32) -> Result<Vec<u64>> {
-    let mut numbers = Vec::new();
+async fn copies_in(config: &ClientConfig, topic: &str, queues: u32) -> Result<Vec<StoredCopy>> {
+    let mut copies = Vec::new();
     let collect = |part| {
         let QueuePart::Messages { messages, .. } = part else { return Ok(()) };
         for message in messages {
-            numbers.push(number_in(&message.body).context("a body is not a number")?);
+            let number = number_in(&message.body).context("a body is not a number")?;
+            copies.push(StoredCopy { number, born_ms: message.born_timestamp_ms });
         }
         Ok(())
     };
     read_topic(config.clone(), BROKER_NAME, topic, queues, collect)
         .await
         .with_context(|| format!("read {topic}"))?;
-    Ok(numbers)
+    Ok(copies)
 }
