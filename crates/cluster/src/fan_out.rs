@@ -54,6 +54,33 @@ impl<'a> FanOut<'a> {
         self.combine(&call, names.into_iter().zip(results).collect())
     }
 
+    /// Executes a query, and merges its parts. If this node's own member has the only part, that is the answer as it is.
+    pub async fn query_merged<T: DeserializeOwned>(
+        &self,
+        only: Option<&str>,
+        call: Call,
+        merge: impl FnOnce(Vec<T>) -> Value,
+    ) -> Result<Value, Problem> {
+        let parts = match self.directory.select(only)?[..] {
+            [name] if self.brokers.own_member(&self.directory, name).is_some() => {
+                let result = self.brokers.execute(&self.directory, name, &call).await;
+                if result.is_ok() {
+                    self.warn_if_outdated(name);
+                    return result;
+                }
+                self.combine(&call, vec![(name, result)])?
+            }
+            _ => self.execute(only, call).await?,
+        };
+        Ok(merge(parts.into_iter().map(|(_, part)| part).collect()))
+    }
+
+    fn warn_if_outdated(&self, name: &str) {
+        if self.brokers.own_member(&self.directory, name).is_some_and(|member| may_be_outdated(&member)) {
+            self.warn(tr!("answer-stale-figures", name));
+        }
+    }
+
     /// Like [`Self::combine`], for a change that the `late` broker groups will get by themselves.
     pub(crate) fn combine_with_late(
         &self,
@@ -88,13 +115,8 @@ impl<'a> FanOut<'a> {
                 }
                 Err(problem) => failures.push((name, problem)),
             }
-            if !call.is_action()
-                && self
-                    .brokers
-                    .own_member(&self.directory, name)
-                    .is_some_and(|member| may_be_outdated(&member))
-            {
-                self.warn(tr!("answer-stale-figures", name));
+            if !call.is_action() {
+                self.warn_if_outdated(name);
             }
         }
         let is_fatal = |(_, problem): &(&str, Problem)| {

@@ -345,7 +345,8 @@ impl Execution<'_> {
         absorb: impl Fn(&mut T, T),
     ) -> Result<Value, Problem> {
         let size = page_size(limit)?;
-        Ok(json!(merge_pages(self.parts().await?, size, key, absorb)))
+        let merge = |pages: Vec<Page<T>>| json!(merge_pages(pages, size, key, absorb));
+        Box::pin(self.fan_out.query_merged(self.broker, Call::of(self.request.clone()), merge)).await
     }
 
     /// Returns a page of pending messages, without the content that the caller may not read.
