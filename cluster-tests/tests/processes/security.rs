@@ -761,3 +761,25 @@ fn commands_escape_the_text_of_clients() {
     let group: serde_json::Value = serde_json::from_str(&node.manage("admin group G")).unwrap();
     assert!(group.to_string().contains(text), "the JSON keeps its value");
 }
+
+#[test]
+fn permission_for_a_retry_topic_neither_locks_its_group_out_nor_lifts_its_denial() {
+    let node = SecureNode::start("--segment-size 1MiB --tls permissive");
+    node.manage("user add ann --allow Group:own=Sub --deny Group:other=Sub");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let admin = node.connect(PortKind::Client, node.folder.token()).await;
+        for (group, action, is_stored) in
+            [("own", "Pub", false), ("other", "Sub", false), ("own", "Sub", true), ("new", "Sub", true)]
+        {
+            let entry = format!(
+                r#"{{"resource": "Topic:%RETRY%{group}", "actions": ["{action}"], "decision": "Allow"}}"#
+            );
+            let create = command(request::AUTH_CREATE_ACL, "subject=User:ann")
+                .with_body(format!(r#"{{"policies": [{{"entries": [{entry}]}}]}}"#));
+            assert_eq!(code(&admin, create).await == response::SUCCESS, is_stored, "{entry}");
+        }
+    });
+    let change =
+        format!("user set ann --allow Topic:%RETRY%own=Pub --addr {}", node.address(PortKind::Admin));
+    node.folder.expect(&change, 2, "name Group:own instead");
+}

@@ -247,6 +247,28 @@ impl Rules {
         self.0.retain(|rule| !is_removed(rule));
     }
 
+    /// Checks the change to the rules `after` by a permission whose resource was written as `text`.
+    ///
+    /// # Errors
+    /// The text names a retry topic, and the change would lock its consumer group out or lift that group's denial.
+    pub fn check_permission_by_retry_topic(&self, after: &Self, text: &str) -> Result<(), String> {
+        if text.split_once(':').and_then(|(_, name)| group_of_retry_topic(name)).is_none() {
+            return Ok(());
+        }
+        let group = ResourcePattern::parse(text)?;
+        let has_rule = |rules: &Self, allows: bool| {
+            let mut of_group = rules.0.iter().filter(|rule| rule.resource == group);
+            of_group.any(|rule| rule.allows == allows && rule.actions.contains(Action::Sub))
+        };
+        if [true, false].into_iter().any(|allows| has_rule(self, allows) && !has_rule(after, allows)) {
+            return Err(format!(
+                "{text} stands for {group}, so this rule would replace the one that decides whether the user may \
+                 consume as that group: leave it out, or name {group} instead"
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns true if a rule lets a caller at `source` subscribe to some topic.
     pub(crate) fn allow_some_subscription(&self, source: IpAddr) -> bool {
         self.0.iter().any(|rule| {
