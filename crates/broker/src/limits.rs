@@ -156,8 +156,11 @@ pub(crate) const CHILD_NAME_BYTES_MAX: usize = 256 << 20;
 pub(crate) const CHILD_OFFSETS_MAX: usize = 16_000_000;
 /// The table of broadcasting consumers has at most this many entries, one for each consumer and topic.
 pub(crate) const BROADCASTERS_MAX: usize = 200_000;
-/// Limits the readers that have begun a topic only on other broker groups.
+/// Limits the readers that are owed a topic in which they have no place yet.
 pub(crate) const AWAITED_READERS_MAX: usize = 1_000_000;
+/// Most consumers have returned this long after a restore. Later, a client without a heartbeat has probably only reconnected, or is
+/// rocketmq-mqtt, which commits for devices that never pull.
+pub(crate) const RETURN_MS: i64 = 6 * 3_600_000;
 /// A message enters at most this many light queues.
 pub(crate) const LIGHT_QUEUES_PER_MESSAGE_MAX: usize = 1024;
 /// One command names at most this many lite topics. With the longest names it fits the smallest segment.

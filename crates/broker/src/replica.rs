@@ -104,6 +104,11 @@ impl Replica {
         Some(self.away_since.load(Ordering::Relaxed)).filter(|end| *end != NEVER)
     }
 
+    /// Returns the time of the last restore or recovery, unless that has made a copy for other clients.
+    pub(crate) fn restored_ms(&self) -> Option<i64> {
+        self.group().group_id().filter(|id| !id.is_copy())?.forced_ms()
+    }
+
     pub fn set_away(&self, is_away: bool) {
         self.away_since
             .store(if is_away { self.store().max_physical_offset() } else { NEVER }, Ordering::Relaxed);

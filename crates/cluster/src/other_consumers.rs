@@ -46,6 +46,10 @@ impl OtherConsumers {
     pub(crate) async fn take_round(&mut self, brokers: &Brokers, leader: &Member) {
         let since = std::mem::replace(&mut self.log_end, leader.replica().store().max_physical_offset());
         if !leader.knows_others() {
+            if leader.state().awaited_readers.count() > 0 {
+                self.peers.clear();
+                self.store_readers(leader).await;
+            }
             return;
         }
         let peers = Peers::find(brokers).await;

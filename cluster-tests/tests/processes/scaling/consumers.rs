@@ -44,9 +44,19 @@ impl Client {
         wait_until("the send", || self.call(request::SEND_MESSAGE_V2, &fields, body).code == 0);
     }
 
+    fn read_as_new_member(&mut self, group: &str) -> Vec<String> {
+        self.join(group, "new", "CLUSTERING");
+        let start = self.offset(request::QUERY_CONSUMER_OFFSET, group).unwrap();
+        self.read(group, start)
+    }
+
     fn join(&mut self, group: &str, id: &str, model: &str) {
+        self.join_with_filter(group, id, model, "*");
+    }
+
+    fn join_with_filter(&mut self, group: &str, id: &str, model: &str, tag: &str) {
         let subscription =
-            json!({ "topic": "Sales", "subString": "*", "expressionType": "TAG", "subVersion": 0 });
+            json!({ "topic": "Sales", "subString": tag, "expressionType": "TAG", "subVersion": 0 });
         let consumer =
             json!({ "groupName": group, "messageModel": model, "subscriptionDataSet": [subscription] });
         let heartbeat = json!({ "clientID": id, "consumerDataSet": [consumer] }).to_string();
@@ -128,7 +138,10 @@ fn with_two_groups() -> Cluster {
 
 /// Lets the first message on broker-b expire, so that a new consumer group starts at the end there.
 fn age_queue(cluster: &Cluster) {
-    let mut client = Client::of_b(cluster);
+    age_queue_at(cluster, Client::of_b(cluster));
+}
+
+fn age_queue_at(cluster: &Cluster, mut client: Client) {
     client.send("expired");
     cluster.succeed(1, "topic change Sales --retention 1s --yes");
     wait_until("the expiry", || client.offset(request::GET_MIN_OFFSET, "ledger") == Some(1));
@@ -412,6 +425,55 @@ fn offsets_from_before_a_restore_skip_no_new_message() {
         let mut consumer = Client::connect(address);
         consumer.join("screens", id, "BROADCASTING");
         assert_eq!(consumer.read("screens", offset), expected, "after a second restore");
+    }
+}
+
+#[test]
+fn group_that_the_backup_lacks_gets_everything_since_the_restore() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "topic create Sales --queues 1");
+    age_queue_at(&cluster, Client::of_a(&cluster));
+    Client::of_a(&cluster).send("saved");
+    cluster.succeed(1, "backup backups");
+    let address = cluster.restore_first_group("");
+    wait_until("the leader", || cluster.run(1, "group create ledger").0 == 0);
+    let mut running = Client::connect(address);
+    running.send("first");
+    running.join("ledger", "running", "CLUSTERING");
+    running.send("second");
+    assert_eq!(Client::connect(address).read_as_new_member("ledger"), ["first", "second"]);
+    assert_eq!(running.read("ledger", 3), ["first", "second"]);
+}
+
+#[test]
+fn start_in_a_recreated_topic_outlasts_a_restart_and_ends_with_the_offsets() {
+    let mut cluster = with_two_groups();
+    let mut client = Client::of_b(&cluster);
+    let expected =
+        [("absent", &["earlier", "owed"][..]), ("anew", &["owed"]), ("deleted", &[]), ("dropped", &[])];
+    client.send("old");
+    for (group, _) in expected {
+        cluster.succeed(1, &format!("group create {group}"));
+        client.commit(group, 1);
+    }
+    cluster.succeed(1, "topic delete Sales --yes");
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-b");
+    // This group starts anew, but a running member might still have its old offset.
+    client.commit("anew", 0);
+    cluster.succeed(1, "offset delete anew Sales --yes");
+    age_queue(&cluster);
+    client.send("earlier");
+    cluster.succeed(1, "topic show Sales");
+    expected.iter().for_each(|(group, _)| client.join(group, "first", "CLUSTERING"));
+    client.send("owed");
+
+    cluster.kill(4);
+    cluster.start(&[4]);
+    wait_until("the leader", || cluster.run(1, "offset delete dropped Sales --yes").0 == 0);
+    cluster.succeed(1, "group delete deleted --yes");
+    for (group, bodies) in expected {
+        assert_eq!(Client::of_b(&cluster).read_as_new_member(group), bodies, "{group}");
     }
 }
 

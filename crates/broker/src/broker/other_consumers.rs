@@ -50,7 +50,12 @@ impl<C: Connection> Broker<C> {
         let state = self.replica.state();
         let clock = self.replica.group().clock();
         let running = self.roster().running();
-        let versions = [state.offsets.names_version(), state.broadcasters.version(), state.groups.version()];
+        let versions = [
+            state.offsets.names_version(),
+            state.broadcasters.version(),
+            state.groups.version(),
+            state.awaited_readers.version(),
+        ];
         let source = hash_of((versions, &running));
         let mut listed = self.listed_readers.lock();
         let age_ms = clock.now_ms().abs_diff(listed.listed_ms);
@@ -69,6 +74,9 @@ impl<C: Connection> Broker<C> {
         let mut list = ReaderList::default();
         running.into_iter().for_each(|name| list.add(name, ReaderStatus::Broadcasting));
         state.broadcasters.all().iter().for_each(|known| list.add(known.name.clone(), ReaderStatus::Begun));
+        for known in state.awaited_readers.all().iter().filter(|known| known.is_subscriber()) {
+            list.add(known.name.clone(), ReaderStatus::Begun);
+        }
         state.offsets.for_each_topic(|group, topic, _| {
             // A lane has its own start.
             if !QueueKind::of_topic(topic).is_retries() && !state.groups.is_lane(group) {
@@ -138,6 +146,18 @@ impl Comparison<'_> {
         known.key().broadcaster.is_some() && BroadcasterKey::of_name(&known.name).is_among(&self.running)
     }
 
+    fn review_subscriber(
+        &self,
+        known: &AwaitedReader,
+        reported_since: Option<u64>,
+    ) -> Option<NamedCommand<AwaitedReader>> {
+        if !self.replica.state().groups.has(known.key().group) || !lacks_offset(self.replica, known.key()) {
+            return Some(NamedCommand::Delete { name: known.name.clone() });
+        }
+        let since = reported_since.filter(|since| *since < known.since)?;
+        Some(NamedCommand::Put(AwaitedReader { since, ..known.clone() }))
+    }
+
     fn commands(&self) -> Vec<NamedCommand<AwaitedReader>> {
         let now_ms = self.replica.group().clock().now_ms();
         let mut missing = self.missing();
@@ -149,7 +169,10 @@ impl Comparison<'_> {
             let name = known.name.clone();
             let has_ended = knows_all && !reported.contains(&name);
             let has_chosen = known.arrived_ms.is_some_and(|ms| now_ms - ms > ARRIVAL_MS_MAX);
-            if let Some(since) = missing.remove(&name) {
+            let reported_since = missing.remove(&name);
+            if known.is_subscriber() {
+                commands.extend(self.review_subscriber(&known, reported_since));
+            } else if let Some(since) = reported_since {
                 let again = AwaitedReader { name, since, arrived_ms: None };
                 commands.extend(known.arrived_ms.map(|_| NamedCommand::Put(again)));
             } else if has_ended || has_chosen || !lacks_offset(self.replica, known.key()) {

@@ -5,18 +5,19 @@
 
 use std::sync::Arc;
 
-use raftmq_raft::{Change, Purpose};
+use raftmq_store::Boundary;
 
 use super::Broker;
 use crate::clients::{Connection, SubscriptionLookup};
-use crate::consume::offsets::split_into_batches;
+use crate::consume::broadcasters::write_in_parts;
 use crate::consume::owed::is_bound;
 use crate::error::Error;
-use crate::leader::{Entry, Leadership, in_time};
+use crate::leader::{Leadership, in_time};
+use crate::limits::AWAITED_READERS_MAX;
 use crate::queue::queues::QueueLookup;
 use crate::queue::retry_names::is_retry_queue;
 use crate::queue::starts::{Newcomer, Start};
-use crate::state::{OffsetCommit, PopCommand, Pops, Topic};
+use crate::state::{AwaitedReader, Named, NamedCommand, OffsetCommit, ReaderKey, Topic};
 
 /// The queues of one topic in which a consumer group needs its first offsets.
 #[derive(Clone)]
@@ -30,6 +31,14 @@ struct Beginning {
     gets_last_message: bool,
 }
 
+#[derive(Clone, Copy)]
+enum StoredAs {
+    Offsets,
+    /// A position in the log, which counts only for a consumer that asks for its offset. One with an old offset of its own would be
+    /// sent back to a stored offset, and skip what has arrived before its heartbeat.
+    AwaitedReader,
+}
+
 impl<C: Connection> Broker<C> {
     /// Returns where a consumer group starts in a queue in which it has no offset, or `None` if the consumer is free to choose. A
     /// queue that cannot be read is owed whole. May block on the disk.
@@ -40,13 +49,11 @@ impl<C: Connection> Broker<C> {
     }
 
     fn subscribed_ms(&self, group: &str, topic: &str) -> Option<i64> {
-        let now_ms = self.replica.group().clock().now_ms();
         let age = match self.clients.starts_at_queue_end(group, topic) {
             true => self.clients.subscription_age(group, topic),
             false => self.clients.added_topic_age(group, topic),
         };
-        // Both clocks are rounded, and an early start is the safe one.
-        age.map(|age| now_ms - age.as_millis() as i64 - 1)
+        age.map(|age| self.queues.time_of_subscription(age))
     }
 
     /// Begins the topics of some consumer groups after a heartbeat. After a failure, the next heartbeat or read tries again.
@@ -55,8 +62,11 @@ impl<C: Connection> Broker<C> {
             for group in groups.iter().filter(|group| self.can_begin(group)) {
                 let topics = self.clients.subscribed_topics(group);
                 let beginnings = topics.iter().filter_map(|topic| self.beginning(group, topic));
-                let due = beginnings.filter(|beginning| !self.may_keep_offsets(group, beginning)).collect();
-                self.begin(group, due).await;
+                let (mut doubted, due): (Vec<_>, _) =
+                    beginnings.partition(|beginning| self.may_keep_offsets(group, beginning));
+                doubted.retain(|beginning| self.can_await(beginning.reader(group)));
+                self.begin(group, due, StoredAs::Offsets).await;
+                self.begin(group, doubted, StoredAs::AwaitedReader).await;
             }
         };
         drop(in_time(begin_all).await);
@@ -65,7 +75,8 @@ impl<C: Connection> Broker<C> {
     /// Begins a topic for a consumer that has asked for its offset, and so has none of its own.
     pub async fn begin_queried_topic(&self, group: &str, topic: &str) {
         if self.can_begin(group) {
-            drop(in_time(self.begin(group, Vec::from_iter(self.beginning(group, topic)))).await);
+            let beginnings = Vec::from_iter(self.beginning(group, topic));
+            drop(in_time(self.begin(group, beginnings, StoredAs::Offsets)).await);
         }
     }
 
@@ -96,8 +107,7 @@ impl<C: Connection> Broker<C> {
         Some(Beginning { topic, queue_ids, subscribed_ms, is_added, gets_last_message: pops })
     }
 
-    /// Returns true if a consumer may have been running since before a deletion or a restore. It would be sent back to the stored
-    /// start, and skip what has arrived before its heartbeat.
+    /// Returns true if a consumer may have been running since before a deletion or a restore.
     fn may_keep_offsets(
         &self,
         group: &str,
@@ -107,61 +117,98 @@ impl<C: Connection> Broker<C> {
             && queue_ids.iter().any(|id| self.group_place(0, group, &topic.name, *id).may_have_old_offset())
     }
 
-    async fn begin(&self, group: &str, beginnings: Vec<Beginning>) {
+    fn can_await(&self, reader: ReaderKey<'_>) -> bool {
+        let state = self.replica.state();
+        // A lane has its own start.
+        self.replica.group().feature_level() >= AwaitedReader::FEATURE_LEVEL
+            && !state.groups.is_lane(reader.group)
+            && state.awaited_readers.find(reader).is_none()
+    }
+
+    async fn begin(&self, group: &str, beginnings: Vec<Beginning>, form: StoredAs) {
         if !beginnings.is_empty()
-            && let Err(error) = Box::pin(self.store_starts(group, beginnings)).await
+            && let Err(error) = Box::pin(self.store_starts(group, beginnings, form)).await
         {
             tracing::debug!(%error, group, "the start of a consumer group is stored later");
         }
     }
 
-    async fn store_starts(&self, group: &str, beginnings: Vec<Beginning>) -> Result<(), Error> {
+    async fn store_starts(
+        &self,
+        group: &str,
+        beginnings: Vec<Beginning>,
+        form: StoredAs,
+    ) -> Result<(), Error> {
         let mut leadership = Leadership::current(&self.replica)?;
         // Without this wait, a queue whose messages were only just acknowledged could look empty.
         self.replica.wait_until_visible().await;
+        let log_end = self.replica.store().dispatched_physical_offset();
         let queues = self.queues.clone();
         let reader = group.to_owned();
         let memory_bytes = self.memory_bytes;
         let find = move |beginning: Beginning| {
-            let starts = beginning.starts(&queues, &reader, memory_bytes);
-            starts.map(|starts| (beginning.topic, starts))
+            let starts = beginning.starts(&queues, &reader, memory_bytes)?;
+            let since = match form {
+                StoredAs::AwaitedReader if !starts.is_empty() => beginning.position(&queues, log_end)?,
+                _ => log_end,
+            };
+            Ok(FoundStarts { beginning, starts, since })
         };
         let found: Result<Vec<_>, Error> =
             self.replica.read(move |_| beginnings.into_iter().map(find).collect()).await?;
         let mut found = found?;
-        found.retain(|(_, starts)| !starts.is_empty());
+        found.retain(|found| !found.starts.is_empty());
         if found.is_empty() {
             return Ok(());
         }
         // Deletions take this lock too.
         let lock = leadership.lock_commits().await;
         let state = self.replica.state();
-        let is_unchanged = |topic: &Arc<Topic>| {
+        found.retain(|FoundStarts { beginning: Beginning { topic, .. }, .. }| {
             state.groups.has(group)
                 && state.topics.get(&topic.name).is_some_and(|now| Arc::ptr_eq(&now, topic))
-        };
-        let starts: Vec<_> = found
-            .into_iter()
-            .filter(|(topic, _)| is_unchanged(topic))
-            .flat_map(|(_, starts)| starts)
-            .collect();
-        self.offsets.check_offset_limit(&starts)?;
-        for batch in split_into_batches(starts.into_iter()) {
-            let commands =
-                batch.chunk_by(|one, next| one.topic == next.topic).map(|starts| PopCommand::Start {
-                    group: group.to_owned(),
-                    topic: starts[0].topic.clone(),
-                    offsets: starts.iter().map(|start| (start.queue_id, start.offset)).collect(),
-                });
-            if let Some(change) = Change::from_commands::<Pops>(commands)? {
-                lock.write(Entry::Change(Purpose::Consumption, change)).await.stored()?;
+        });
+        match form {
+            StoredAs::Offsets => {
+                self.offsets
+                    .write_starts(&lock, found.into_iter().flat_map(|found| found.starts).collect())
+                    .await
+            }
+            StoredAs::AwaitedReader => {
+                let arrived_ms = Some(self.replica.group().clock().now_ms());
+                let add = |FoundStarts { beginning, since, .. }: FoundStarts| NamedCommand::Add {
+                    value: AwaitedReader { name: beginning.reader(group).name(), since, arrived_ms },
+                    max: AWAITED_READERS_MAX as u32,
+                };
+                write_in_parts(&lock, found.into_iter().map(add).collect()).await
             }
         }
-        Ok(())
     }
 }
 
+struct FoundStarts {
+    beginning: Beginning,
+    starts: Vec<OffsetCommit>,
+    /// The physical offset from which an awaited reader is owed messages.
+    since: u64,
+}
+
 impl Beginning {
+    fn reader<'a>(&'a self, group: &'a str) -> ReaderKey<'a> {
+        ReaderKey { group, topic: &self.topic.name, broadcaster: None }
+    }
+
+    /// Returns the physical offset of the first message since the subscription, or else `log_end`. May block on the disk.
+    fn position(&self, queues: &QueueLookup, log_end: u64) -> Result<u64, Error> {
+        let Some(subscribed_ms) = self.subscribed_ms else { return Ok(log_end) };
+        let topic = &self.topic.name;
+        self.queue_ids.iter().try_fold(log_end, |earliest, &queue_id| {
+            let offset = queues.offset_at_time(topic, queue_id, subscribed_ms, Boundary::Lower)?;
+            let first = queues.reader(topic, queue_id).unit_at(offset)?;
+            Ok(first.map_or(earliest, |unit| earliest.min(unit.physical_offset)))
+        })
+    }
+
     /// May block on the disk.
     fn starts(
         &self,

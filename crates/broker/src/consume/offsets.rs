@@ -331,6 +331,27 @@ impl PendingOffsets {
         Ok(())
     }
 
+    /// Stores the offsets at which one consumer group begins queues. A queue in which it has an offset by then keeps that.
+    pub(crate) async fn write_starts(
+        &self,
+        lock: &CommitLock<'_>,
+        starts: Vec<OffsetCommit>,
+    ) -> Result<(), Error> {
+        self.check_offset_limit(&starts)?;
+        for batch in split_into_batches(starts.into_iter()) {
+            let commands =
+                batch.chunk_by(|one, next| one.topic == next.topic).map(|starts| PopCommand::Start {
+                    group: starts[0].group.clone(),
+                    topic: starts[0].topic.clone(),
+                    offsets: starts.iter().map(|start| (start.queue_id, start.offset)).collect(),
+                });
+            if let Some(change) = Change::from_commands::<Pops>(commands)? {
+                lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Adds one to the number of offsets, for a group's first commit in a queue. Fails if `maxConsumerOffsetCount` is
     /// reached.
     fn count_new_offset(&self, table: &mut PendingOffsetTable) -> Result<(), Error> {

@@ -13,6 +13,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
+use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
 use crate::consume::offsets::{PendingOffsets, split_resets};
@@ -465,6 +466,7 @@ impl OffsetResetter {
         }
         let mut leadership = Leadership::current(&self.replica)?;
         let lock = leadership.lock_commits().await;
+        forget_starts(self.replica.state(), &lock, group, Some(&topic.name)).await?;
         let command = OffsetCommand::ForgetTopic { group: group.to_owned(), topic: topic.name.clone() };
         lock.write(Entry::command::<Offsets>(Purpose::FreeingSpace, &command)?).in_time().await?;
         self.retries.forget_void_leases(&lock, group).await

@@ -50,7 +50,7 @@ impl QueueLookup {
         exact.unwrap_or_else(|| self.offset_bounds(topic, queue_id).0)
     }
 
-    pub(super) fn reader<'a>(&'a self, topic: &'a str, queue_id: u32) -> QueueReader<'a> {
+    pub(crate) fn reader<'a>(&'a self, topic: &'a str, queue_id: u32) -> QueueReader<'a> {
         QueueReader::new(&self.replica, topic, queue_id)
     }
 

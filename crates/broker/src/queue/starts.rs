@@ -1,10 +1,13 @@
 //! Decides where a reader starts in a queue in which it has no offset. Heartbeats, pulls and pops share this rule.
 
+use std::time::Duration;
+
 use raftmq_store::Boundary;
 
 use super::queues::QueueLookup;
 use crate::error::Error;
-use crate::state::{BroadcasterKey, OffsetCommit, ReaderKey};
+use crate::limits::RETURN_MS;
+use crate::state::{AwaitedReader, BroadcasterKey, OffsetCommit, ReaderKey};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Start {
@@ -45,11 +48,38 @@ impl QueueLookup {
             return Ok(Some(Start::Fixed(offset)));
         }
         let subscribed = subscribed_ms.map(|ms| self.offset_at_time(topic, queue_id, ms, Boundary::Lower));
-        let unseen =
-            self.first_unseen_offset(group, topic, id).or_else(|| self.unreported_offset(topic, queue_id));
+        let awaited =
+            self.replica.state().awaited_readers.find(ReaderKey { group, topic, broadcaster: None });
+        // A heartbeat does not say whether the group had begun earlier, as the report of another broker group does.
+        let unseen = match awaited.as_deref().is_none_or(AwaitedReader::is_subscriber) {
+            true => {
+                self.first_unseen_offset(group, topic, id).or_else(|| self.unreported_offset(topic, queue_id))
+            }
+            false => None,
+        };
+        let first_seen_ms = awaited.as_ref().and_then(|known| known.arrived_ms).or(subscribed_ms);
+        let lost = first_seen_ms.and_then(|time_ms| self.start_after_loss(group, topic, queue_id, time_ms));
+        let awaited = awaited.map(|known| self.offset_since(topic, queue_id, known.since));
         let first = self.offset_bounds(topic, queue_id).0;
-        let owed = subscribed.transpose()?.into_iter().chain(unseen).min();
+        let owed = [subscribed.transpose()?, awaited, unseen, lost].into_iter().flatten().min();
         Ok(owed.map(|owed| if owed <= first { Start::Fixed(first) } else { Start::AtLatest(owed) }))
+    }
+
+    /// Returns the start of a subscriber whose group may have lost its offset: with a deleted topic of this name, or in a restore from
+    /// before its beginning. May block on the disk.
+    fn start_after_loss(&self, group: &str, topic: &str, queue_id: u32, subscribed_ms: i64) -> Option<u64> {
+        let deletions = &self.replica.state().removals.recent;
+        if deletions.owes_start(group, topic) {
+            return Some(0);
+        }
+        let restored_end = deletions.restores().pop()?;
+        (subscribed_ms - self.replica.restored_ms()? < RETURN_MS)
+            .then(|| self.offset_since(topic, queue_id, restored_end))
+    }
+
+    /// Returns the time of a subscription that has this age. Both clocks are rounded, and an early start is the safe one.
+    pub(crate) fn time_of_subscription(&self, age: Duration) -> i64 {
+        self.replica.group().clock().now_ms() - age.as_millis() as i64 - 1
     }
 
     /// Returns true if every new consumer group starts at a queue's first message. May block on the disk.
@@ -117,8 +147,7 @@ impl QueueLookup {
         Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
     }
 
-    /// Returns the offset of the first message that a queue has got since a reader began its topic on another broker group. May
-    /// block on the disk.
+    /// Returns the offset of the first message that an awaited reader is owed in a queue. May block on the disk.
     pub fn awaited_offset(&self, reader: ReaderKey<'_>, queue_id: u32) -> Option<u64> {
         Some(self.offset_since(reader.topic, queue_id, self.replica.state().awaited_readers.since(reader)?))
     }
@@ -156,16 +185,13 @@ impl QueueLookup {
     }
 
     /// Returns the offset at which a consumer group should start in a queue for which it has no committed offset. Returns `None`
-    /// unless the group has committed an offset for another queue of the topic, here or on another broker group.
+    /// unless the group has committed an offset for another queue of the topic.
     ///
     /// This case arises if the group was offline when the queue was added or got its first messages. The group's offsets in the
     /// other queues show how far into the commit log it had read: to its last consumed message or its first unconsumed one,
     /// whichever comes first. It starts with this queue's first message after that point.
     fn first_unseen_offset(&self, group: &str, topic: &str, queue_id: i32) -> Option<u64> {
         let queue_id = self.existing_queue_id(topic, queue_id)?;
-        if let Some(offset) = self.awaited_offset(ReaderKey { group, topic, broadcaster: None }, queue_id) {
-            return Some(offset);
-        }
         let commits =
             self.replica.state().offsets.in_topic(group, topic).filter(|commits| !commits.is_empty())?;
         let mut consumed = 0;

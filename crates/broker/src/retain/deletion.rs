@@ -9,6 +9,7 @@ use raftmq_message::topic::{is_system_topic, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use crate::clients::SubscriptionLookup;
+use crate::consume::former_starts::forget_starts;
 use crate::consume::offsets::{PendingOffsets, split_into_batches};
 use crate::consume::owed::{Retries, topics_of};
 use crate::counters::traffic::Traffic;
@@ -205,6 +206,7 @@ impl Deletions {
             self.retries.keep_apart(lock, group).await?;
             return self.store_group_removal(lock, group, None).await;
         }
+        forget_starts(self.replica.state(), lock, group, None).await?;
         let lanes = self.replica.state().groups.lanes_of(group);
         for lane in lanes.iter().filter(|lane| !topics_of(&self.replica, &lane.name).is_empty()) {
             self.offsets.discard_group(&lane.name);

@@ -1,5 +1,7 @@
-//! The table of the readers that have begun a topic on another broker group, and have no place in it here. By default, such a
-//! reader would start at the end of this broker group's queues, and skip what they have got meanwhile.
+//! The table of the readers that are owed a topic's messages, and have no place in it here. By default, such a reader would start
+//! at the end of this broker group's queues, and skip what they have got meanwhile.
+//!
+//! Most have begun the topic on another broker group. The others have subscribed here, but cannot be given offsets yet.
 
 use std::sync::Arc;
 
@@ -46,13 +48,18 @@ pub struct AwaitedReader {
     pub(crate) name: String,
     /// The reader is owed the messages from this physical offset on.
     pub(crate) since: u64,
-    /// The time at which a broadcasting consumer has registered here. It asks for its place a little later.
+    /// The time at which the reader has registered here. It asks for its place a little later.
     pub(crate) arrived_ms: Option<i64>,
 }
 
 impl AwaitedReader {
     pub fn key(&self) -> ReaderKey<'_> {
         ReaderKey::of_name(&self.name)
+    }
+
+    /// Returns true for a consumer group that is awaited because of its own heartbeat, whatever other broker groups report.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.arrived_ms.is_some() && self.key().broadcaster.is_none()
     }
 }
 
@@ -82,7 +89,11 @@ impl AwaitedReaders {
 
     /// Returns the physical offset from which a reader is owed messages.
     pub(crate) fn since(&self, reader: ReaderKey<'_>) -> Option<u64> {
-        (self.version() > 0).then(|| self.get(&reader.name()))?.map(|known| known.since)
+        self.find(reader).map(|known| known.since)
+    }
+
+    pub fn find(&self, reader: ReaderKey<'_>) -> Option<Arc<AwaitedReader>> {
+        (self.version() > 0).then(|| self.get(&reader.name()))?
     }
 
     /// Returns the physical offset since which a broker group has not reported its readers.

@@ -58,6 +58,11 @@ impl<'a> OffsetHolder<'a> {
     fn whole_group(group: &'a str, topic: &'a str, queue_id: u32) -> Self {
         Self { group, client_id: "", topic, queue_id }
     }
+
+    /// Stands for a consumer group's claim to the first messages of a recreated topic.
+    fn start_of(group: &'a str, topic: &'a str) -> Self {
+        Self { group, client_id: "\0start", topic, queue_id: 0 }
+    }
 }
 
 /// Says that an [`OffsetHolder`] has begun the queue that followed one particular deletion. It is a hash, so that its
@@ -330,6 +335,18 @@ impl RecentDeletions {
     pub(crate) fn old_offset(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
         let offset = self.offset_at_deletion(group, topic, queue_id)?;
         self.awaits(OffsetHolder::whole_group(group, topic, queue_id)).then_some(offset)
+    }
+
+    /// Returns true if a consumer group was reading a topic at its deletion, and its offsets have not been deleted since.
+    pub(crate) fn owes_start(&self, group: &str, topic: &str) -> bool {
+        self.read(topic, |deletion| deletion.offsets.get(group).map(drop)).is_some()
+            && self.awaits(OffsetHolder::start_of(group, topic))
+    }
+
+    pub(crate) fn forget_start(&self, group: &str, topic: &str) {
+        if self.owes_start(group, topic) {
+            self.mark(OffsetHolder::start_of(group, topic));
+        }
     }
 
     /// Notes that a consumer group has left its old offset behind.

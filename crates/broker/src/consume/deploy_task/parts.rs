@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::topic::dlq_topic;
-use raftmq_raft::Purpose;
 use raftmq_store::StoreError;
 
 use crate::clients::{ClientRegistry, Connection};
@@ -14,13 +13,13 @@ use crate::consume::owed::{Retries, is_bound, topics_of};
 use crate::consume::pop::PopService;
 use crate::counters::traffic::Traffic;
 use crate::error::Error;
-use crate::leader::{Entry, Leadership};
+use crate::leader::Leadership;
 use crate::metadata::ConsumerGroupRegistry;
 use crate::queue::queues::QueueLookup;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
-use crate::state::{OffsetCommit, PopCommand, Pops, Topic};
+use crate::state::{OffsetCommit, Topic};
 
 pub(crate) struct DeployTaskParts<'a, C: Connection> {
     pub(crate) replica: &'a Arc<Replica>,
@@ -115,13 +114,11 @@ impl<C: Connection> DeployTaskParts<'_, C> {
             queue_id,
             offset,
         };
-        self.offsets.check_offset_limit(&Vec::from_iter(offsets.iter().map(commit)))?;
         let mut leadership = leadership.clone();
         // The consumer group must not get offsets after its deletion.
         let lock = leadership.lock_commits().await;
         if self.replica.state().groups.has(group) {
-            let command = PopCommand::Start { group: group.to_owned(), topic: topic.name.clone(), offsets };
-            lock.write(Entry::command::<Pops>(Purpose::Consumption, &command)?).in_time().await?;
+            self.offsets.write_starts(&lock, offsets.iter().map(commit).collect()).await?;
         }
         Ok(())
     }

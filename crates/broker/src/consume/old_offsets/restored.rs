@@ -6,15 +6,13 @@ use raftmq_message::topic::is_system_group;
 use super::held::HeldOffset;
 use super::place::{FETCHED_SPAN_MAX, GroupPlace, PullClient, PullPosition};
 use crate::error::Error;
+use crate::limits::RETURN_MS;
 use crate::replica::ReadRole;
 use crate::state::RESTORE;
 
 /// Only a broadcasting consumer keeps its offsets while it is stopped. Any other offset that first appears this long after a
 /// restore is the choice of an application or a tool.
 const RUNNING_MS_MAX: i64 = 30 * 24 * 3_600_000;
-/// After this time, a client without a heartbeat has probably only reconnected, or is rocketmq-mqtt, which commits for devices that
-/// never pull.
-const RETURN_MS: i64 = 6 * 3_600_000;
 
 /// A consumer's place in a queue of a restored broker group.
 pub(super) struct RestoredPlace<'a> {
@@ -32,12 +30,11 @@ impl<'a> RestoredPlace<'a> {
     }
 
     fn of(place: &'a GroupPlace<'a>, generation: u64) -> Option<Self> {
-        let group = place.replica.group();
-        let restored_ms = group.group_id().filter(|id| !id.is_copy())?.forced_ms()?;
+        let restored_ms = place.replica.restored_ms()?;
         // All restores and topics share one set of marks.
         let name = place.client_id().map(|id| format!("{generation} {} {id}", place.topic));
         let held = place.held_offset(RESTORE, generation, name);
-        Some(Self { place, held, age_ms: group.clock().now_ms() - restored_ms })
+        Some(Self { place, held, age_ms: place.replica.group().clock().now_ms() - restored_ms })
     }
 
     /// Returns true while only the leader can tell whether the consumer's offset is valid.

@@ -554,7 +554,7 @@ impl<'a> SubscriptionPlan<'a> {
         let is_topic_new = !source.is_retry && new.len() == topic.read_queues as usize;
         // A simple consumer asks its topics and broker groups in turn, so its first receive here can come minutes after its start.
         let age = self.sources.delivery_control.subscriptions.subscription_age(self.group, &topic.name);
-        let subscribed_ms = age.map(|age| replica.group().clock().now_ms() - age.as_millis() as i64);
+        let subscribed_ms = age.map(|age| queues.time_of_subscription(age));
         let first_offset = |queue_id: u32| {
             let first = queues.offset_bounds(&topic.name, queue_id).0;
             let offset = match start {

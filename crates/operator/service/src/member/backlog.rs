@@ -51,7 +51,7 @@ impl LocalMember {
         BTreeSet::from_iter(behind.map(|commit| commit.topic)).into_iter().collect()
     }
 
-    /// Finds a consumer group that has begun a topic only on another broker group, and is owed messages in a selected queue here.
+    /// Finds a consumer group that is owed messages in a selected queue, although it has no offset there.
     pub(super) fn awaited_backlog(
         &self,
         is_selected: impl Fn(&OffsetCommit) -> bool,
