@@ -478,6 +478,50 @@ fn start_in_a_recreated_topic_outlasts_a_restart_and_ends_with_the_offsets() {
 }
 
 #[test]
+fn consumer_that_never_commits_filtered_messages_passes_a_barrier() {
+    let cluster = with_two_groups();
+    cluster.succeed(1, "topic delete Sales --broker broker-b --yes");
+    cluster.succeed(1, "group change ledger --orderly true");
+    let mut client = Client::of_a(&cluster);
+    client.commit("ledger", 0);
+    client.send("viewed");
+    cluster.succeed(1, "topic resize Sales --queues 2 --yes");
+    client.send("paid");
+    client.join_with_filter("ledger", "pod", "CLUSTERING", "paid");
+    wait_until("the newer message", || {
+        bodies(&client.pull("ledger", 1, "sysFlag=20 subscription=paid")) == ["paid"]
+    });
+}
+
+#[test]
+fn orderly_group_that_is_rewound_to_before_a_spread_waits_for_the_older_messages() {
+    let cluster = with_two_groups();
+    cluster.succeed(1, "topic delete Sales --broker broker-b --yes");
+    cluster.succeed(1, "group change ledger --orderly true");
+    let [mut on_a, mut on_b] = [Client::of_a(&cluster), Client::of_b(&cluster)];
+    on_a.send("packed");
+    on_a.commit("ledger", 1);
+    cluster.succeed(1, "topic spread Sales --yes");
+    let spread_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    on_b.send("shipped");
+    on_a.join("ledger", "pod", "CLUSTERING");
+    on_b.join("ledger", "pod", "CLUSTERING");
+    let is_held = || cluster.json(1, "group show ledger")["held_topics"] == json!(["Sales"]);
+    wait_until("the end of the barrier", || !is_held());
+    assert_eq!(on_b.read("ledger", 0), ["shipped"]);
+
+    cluster.succeed(1, "offset reset ledger Sales --to first --yes");
+    assert!(is_held());
+    assert_eq!(on_a.read("ledger", 0), ["packed"]);
+    assert!(on_b.read("ledger", 0).is_empty());
+    on_a.commit("ledger", 1);
+    wait_until("the newer message", || on_b.read("ledger", 0) == ["shipped"] && !is_held());
+    let since_spread = format!("group=ledger timestamp={spread_ms} isForce=true offset=-1 queueId=-1");
+    assert_eq!(on_b.call(request::INVOKE_BROKER_TO_RESET_OFFSET, &since_spread, "").code, 0);
+    assert!(!is_held());
+}
+
+#[test]
 fn broadcaster_that_never_commits_keeps_its_place_only_until_it_restarts() {
     let cluster = with_two_groups();
     let subscription = json!({ "topic": "Sales", "subString": "*" });

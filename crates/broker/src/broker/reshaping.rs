@@ -10,7 +10,7 @@ use raftmq_store::StoreError;
 
 use super::Broker;
 use crate::clients::{Client, Connection, ConsumeType};
-use crate::consume::broadcasters::Roster;
+use crate::consume::broadcasters::{Roster, write_in_parts};
 use crate::consume::owed::{Backlog, LiteLag, is_bound};
 use crate::counters::pullers::LastPull;
 use crate::error::Error;
@@ -18,7 +18,8 @@ use crate::leader::Leadership;
 use crate::queue::QueueKind;
 use crate::queue::reader::QueueReader;
 use crate::state::{
-    Barrier, BarrierCommand, Broadcaster, BroadcasterKey, NewQueue, Reshaping, RoutePhase, Stage, Topic,
+    Barrier, BarrierCommand, Broadcaster, BroadcasterKey, Named, NamedCommand, NewQueue, PastBarrier,
+    Reshaping, RoutePhase, Stage, Topic,
 };
 
 /// A send is checked and gets its queue just before it is proposed. So this long after a change of the rules for sends,
@@ -53,7 +54,12 @@ impl<C: Connection> Broker<C> {
     /// Returns the number of messages at the end of a queue that a consumer has pulled past, if no filter of its consumer group
     /// matches any of them. A lite pull consumer never commits these. May block on the disk.
     pub fn unwanted_tail(&self, group: &str, topic: &str, backlog: &Backlog) -> u64 {
-        let mut tail = backlog.next..backlog.max_offset;
+        self.unwanted_below(group, topic, backlog, backlog.max_offset)
+    }
+
+    /// Like [`Self::unwanted_tail`], for a consumer that cannot pull beyond `end`.
+    fn unwanted_below(&self, group: &str, topic: &str, backlog: &Backlog, end: u64) -> u64 {
+        let mut tail = backlog.next..end;
         let has_passed = |client: &Client<C>| {
             let pulled =
                 self.traffic().pull_of_connection(group, topic, backlog.queue_id, client.connection.id());
@@ -72,11 +78,7 @@ impl<C: Connection> Broker<C> {
         };
         let reader = QueueReader::new(&self.replica, topic, backlog.queue_id);
         let is_unwanted_at = |offset: u64| matches!(reader.unexpired_message(offset), Ok(Some(slice)) if RecordView::parse(&slice).is_ok_and(is_unwanted));
-        if !other_filters.is_empty() && tail.all(is_unwanted_at) {
-            backlog.max_offset - backlog.next
-        } else {
-            0
-        }
+        if !other_filters.is_empty() && tail.all(is_unwanted_at) { end - backlog.next } else { 0 }
     }
 
     /// Returns the topic, the id and the end of each queue that has messages and takes no more sends.
@@ -253,21 +255,42 @@ impl<C: Connection> Broker<C> {
                 if next != Stage::Renewed {
                     tokio::time::sleep(SENDS_IN_PROGRESS_TIME).await;
                 }
+                if next == Stage::Closed {
+                    Box::pin(self.remember_barriers(id)).await?;
+                }
                 self.change_barriers(|log_end| BarrierCommand::Advance { id, stage: next, log_end }).await?;
             }
         }
         Ok(())
     }
 
-    /// Lets consumer groups consume up to these phases of a barrier.
+    async fn remember_barriers(&self, id: u64) -> Result<(), Error> {
+        if self.replica.group().feature_level() < PastBarrier::FEATURE_LEVEL {
+            return Ok(());
+        }
+        let state = self.replica.state();
+        let log_end = self.replica.store().max_physical_offset();
+        let now_ms = self.replica.group().clock().now_ms();
+        let mut closing = state.barriers.all();
+        closing.retain(|barrier| barrier.reshaping.id == id && state.topics.has(&barrier.reshaping.topic));
+        let commands =
+            closing.iter().map(|barrier| NamedCommand::Put(PastBarrier::of(barrier, log_end, now_ms)));
+        write_in_parts(&Leadership::current(&self.replica)?, commands.collect()).await
+    }
+
+    /// Lets consumer groups consume up to these phases of a barrier, except those that have just been reset.
     ///
     /// # Errors
     /// This member is not the leader.
     pub async fn release_readers(
         &self,
         barrier: &Barrier,
-        readers: Vec<(String, RoutePhase)>,
+        mut readers: Vec<(String, RoutePhase)>,
     ) -> Result<(), Error> {
+        readers.retain(|(group, _)| !self.resets().rewinds.is_under_way(group));
+        if readers.is_empty() {
+            return Ok(());
+        }
         let Reshaping { id, ref topic, .. } = barrier.reshaping;
         self.change_barriers(|_| BarrierCommand::Release { id, topic: topic.clone(), readers }).await
     }
@@ -305,7 +328,8 @@ impl<C: Connection> Broker<C> {
             let first_later = QueueReader::new(replica, name, queue_id).offset_from(end)?;
             let backlog = Backlog::replicated(replica, group, name, queue_id);
             if backlog.in_flight_below(first_later) > 0
-                || backlog.lag_below(first_later) > 0 && self.unwanted_tail(group, name, &backlog) == 0
+                || backlog.lag_below(first_later) > 0
+                    && self.unwanted_below(group, name, &backlog, first_later) == 0
             {
                 return Ok(false);
             }

@@ -7,6 +7,7 @@
 //! | [`lite`] | subscriptions and offsets of lite topics |
 //! | [`filter_cache`] | a cache of subscription filters |
 //! | [`offsets`], [`resets`] | commits of consumer offsets, and offset resets by operators |
+//! | `rewinds` | the order after a reset to before a change of queues |
 //! | [`old_offsets`] | the offsets that consumers have kept from a deleted queue, or from before a restore |
 //! | `skips`, `filter_history` | record skipped ranges and changes of filters, for timelines |
 //! | [`interventions`] | whether an operator can skip a message, or deliver one again |
@@ -33,5 +34,6 @@ pub mod pop;
 pub mod pull;
 pub(crate) mod reader_list;
 pub mod resets;
+mod rewinds;
 mod skips;
 pub(crate) mod start_marks;

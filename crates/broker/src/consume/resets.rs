@@ -20,6 +20,7 @@ use crate::consume::offsets::{PendingOffsets, split_resets};
 use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, topics_of};
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
+use crate::consume::rewinds::Rewinds;
 use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
@@ -52,6 +53,13 @@ pub enum OffsetTarget {
 }
 
 impl OffsetTarget {
+    fn time_ms(self) -> Option<i64> {
+        match self {
+            Self::Time(time_ms) | Self::Now(time_ms) => Some(time_ms),
+            Self::Offset(_) | Self::End => None,
+        }
+    }
+
     /// Returns the target for a time from one of RocketMQ's tools.
     pub fn of_tool(time_ms: i64, now_ms: i64) -> Self {
         if time_ms >= now_ms - NOW_AGE_MAX_MS { Self::Now(time_ms) } else { Self::Time(time_ms) }
@@ -95,6 +103,7 @@ pub struct OffsetResetter {
     pulls: Arc<PullService>,
     pops: Arc<PopService>,
     retries: Arc<Retries>,
+    pub(crate) rewinds: Rewinds,
 }
 
 impl OffsetResetter {
@@ -106,7 +115,7 @@ impl OffsetResetter {
         pops: Arc<PopService>,
         retries: Arc<Retries>,
     ) -> Self {
-        Self { replica, queues, offsets, pulls, pops, retries }
+        Self { replica, queues, offsets, pulls, pops, retries, rewinds: Rewinds::default() }
     }
 
     /// Resets a group's offset in the queue `queue_id` of a topic, or in all its queues if that is `None`. Unless `is_force` is
@@ -210,6 +219,7 @@ impl OffsetResetter {
         }
         let lock = leadership.lock_copies().await;
         let mut resets = Vec::new();
+        let mut targets = Vec::new();
         let mut new_offsets = Vec::new();
         let mut retried = Vec::new();
         for queue_id in queues {
@@ -217,12 +227,12 @@ impl OffsetResetter {
             let planned = self.plan_move(&queue, target, movement == Movement::Rewind)?;
             let mut offset = planned.offset;
             let committed = self.offsets.get(group, &topic.name, queue_id);
+            let reset = OffsetCommit { group: group.to_owned(), topic: topic.name.clone(), queue_id, offset };
+            targets.push(reset.clone());
             match committed.filter(|committed| movement == Movement::Unforced && *committed <= offset) {
                 Some(committed) => offset = committed,
                 None => {
-                    let group = group.to_owned();
-                    let topic = topic.name.clone();
-                    resets.push(OffsetCommit { group, topic, queue_id, offset });
+                    resets.push(reset);
                     retried.push((queue, planned.retried));
                 }
             }
@@ -232,6 +242,9 @@ impl OffsetResetter {
         self.offsets.check_offset_limit(&resets)?;
         for (queue, offsets) in retried {
             Box::pin(self.copy_to_retries(&lock, &queue, &offsets)).await?;
+        }
+        if !matches!(target, OffsetTarget::End) {
+            Box::pin(self.rewinds.raise_barriers(&self.replica, &lock, &targets, target.time_ms())).await?;
         }
         self.reset_offsets(&lock, group, resets).await?;
         if may_skip && self.skips_retries(topic, target) {
@@ -335,7 +348,7 @@ impl OffsetResetter {
         queue_ids: Range<u32>,
         target: OffsetTarget,
     ) -> Result<(), Error> {
-        let (OffsetTarget::Time(time_ms) | OffsetTarget::Now(time_ms)) = target else { return Ok(()) };
+        let Some(time_ms) = target.time_ms() else { return Ok(()) };
         let queues = self.queues.clone();
         let topic = topic.to_owned();
         let search = move |_: &Replica| {

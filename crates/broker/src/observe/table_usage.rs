@@ -336,6 +336,13 @@ fn measure_soft_limits(state: &State, limits: TableLimits) -> Vec<TableUsage> {
             remedy: "start or delete the consumer groups that are behind in resized topics",
         },
         TableUsage {
+            label: "past_barriers",
+            what: "finished changes of queues",
+            count: state.past_barriers.count(),
+            limit: Some(1_000_000),
+            remedy: "delete the topics that you no longer need",
+        },
+        TableUsage {
             label: "spreads",
             what: "topics whose queues on all broker groups are stored",
             count: state.spreads.count(),

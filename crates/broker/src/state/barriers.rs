@@ -83,6 +83,29 @@ pub struct Barrier {
 }
 
 impl Barrier {
+    pub(super) fn prepared(reshaping: Reshaping, log_end: u64) -> Self {
+        Self {
+            held: reshaping.readers.iter().map(|reader| (reader.clone(), RoutePhase::Old)).collect(),
+            reshaping,
+            stage: Stage::Prepared,
+            prepared_at: log_end,
+            switched_at: NEVER,
+            closed_at: NEVER,
+        }
+    }
+
+    pub(super) fn closed_without_readers(&self, log_end: u64) -> Self {
+        let reshaping = Reshaping { readers: Vec::new(), ..self.reshaping.clone() };
+        let mut closed = Self { reshaping, held: BTreeMap::new(), ..*self };
+        closed.advance(Stage::Closed, log_end);
+        closed
+    }
+
+    /// Returns the physical offset from which all messages were sent with the new routes.
+    pub(crate) fn closed_at(&self) -> u64 {
+        self.closed_at
+    }
+
     /// Returns the physical offset at which a phase ends in a queue.
     pub(crate) fn end_of(&self, phase: RoutePhase, queue_id: u32) -> u64 {
         let Reshaping { before, after, funnels, .. } = self.reshaping;
@@ -152,6 +175,11 @@ pub enum BarrierCommand {
         reader: String,
         phase: RoutePhase,
     },
+    /// Holds a consumer group at the first phase, and brings the barrier back if it has ended.
+    Raise {
+        barrier: Barrier,
+        reader: String,
+    },
 }
 
 type ByTopic = BTreeMap<String, Vec<Arc<Barrier>>>;
@@ -209,7 +237,7 @@ impl Table for Barriers {
     type Image = Vec<Barrier>;
 
     fn level(command: &BarrierCommand) -> FeatureLevel {
-        if matches!(command, BarrierCommand::Hold { .. }) {
+        if matches!(command, BarrierCommand::Hold { .. } | BarrierCommand::Raise { .. }) {
             Self::HOLD_FEATURE_LEVEL
         } else {
             Self::FEATURE_LEVEL
@@ -222,19 +250,16 @@ impl Table for Barriers {
             BarrierCommand::Prepare { reshaping, log_end } => {
                 let barriers = by_topic.entry(reshaping.topic.clone()).or_default();
                 if barriers.iter().all(|barrier| barrier.reshaping.id != reshaping.id) {
-                    barriers.push(Arc::new(Barrier {
-                        held: reshaping
-                            .readers
-                            .iter()
-                            .map(|reader| (reader.clone(), RoutePhase::Old))
-                            .collect(),
-                        reshaping,
-                        stage: Stage::Prepared,
-                        prepared_at: log_end,
-                        switched_at: NEVER,
-                        closed_at: NEVER,
-                    }));
+                    barriers.push(Arc::new(Barrier::prepared(reshaping, log_end)));
                 }
+            }
+            BarrierCommand::Raise { barrier, reader } => {
+                let id = barrier.reshaping.id;
+                let barriers = by_topic.entry(barrier.reshaping.topic.clone()).or_default();
+                if barriers.iter().all(|known| known.reshaping.id != id) {
+                    barriers.push(Arc::new(barrier));
+                }
+                change(barriers, id, |barrier| barrier.held.extend([(reader, RoutePhase::Old)]));
             }
             BarrierCommand::Advance { id, stage, log_end } => by_topic.retain(|_, barriers| {
                 change(barriers, id, |barrier| barrier.advance(stage, log_end));

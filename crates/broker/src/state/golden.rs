@@ -322,6 +322,10 @@ fn changes() -> Vec<(&'static str, Change)> {
             }),
         ),
         (
+            "barrier raised",
+            change::<Barriers>(BarrierCommand::Raise { barrier: sample_past().barrier, reader: "g".into() }),
+        ),
+        (
             "reader held",
             change::<Barriers>(BarrierCommand::Hold {
                 id: 1,
@@ -394,6 +398,9 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("reader added", change::<AwaitedReaders>(NamedCommand::Add { value: sample_reader(), max: 9 })),
         ("reader deleted", change::<AwaitedReaders>(NamedCommand::Delete { name: sample_reader().name })),
         ("reader put", change::<AwaitedReaders>(NamedCommand::Put(sample_reader()))),
+        ("past barrier added", change::<PastBarriers>(NamedCommand::Add { value: sample_past(), max: 9 })),
+        ("past barrier deleted", change::<PastBarriers>(NamedCommand::Delete { name: "t 1".into() })),
+        ("past barrier put", change::<PastBarriers>(NamedCommand::Put(sample_past()))),
         (
             "level recall added",
             change::<LevelRecalls>(NamedCommand::Add { value: LevelRecall::new(3, 7), max: 9 }),
@@ -509,6 +516,10 @@ fn sample_place() -> BroadcastPlace {
 
 fn sample_reader() -> AwaitedReader {
     AwaitedReader { name: sample_broadcaster().name, since: 1, arrived_ms: Some(2) }
+}
+
+fn sample_past() -> PastBarrier {
+    PastBarrier::of(&Barrier::prepared(sample_reshaping(), 4), 5, 6)
 }
 
 fn sample_reshaping() -> Reshaping {
@@ -645,7 +656,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        31,
+        32,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -43,6 +43,7 @@
 //! | [`Events`] | 37 | recent elections, restarts and other events |
 //! | [`AwaitedReaders`] | 38 | the readers that have begun a topic only on other broker groups |
 //! | [`BroadcastPlaces`] | 39 | the offsets of broadcasting consumers that can forget them |
+//! | [`PastBarriers`] | 40 | the barriers of finished changes, for consumer groups that are rewound |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -89,6 +90,7 @@ mod offset_queries;
 mod offset_set;
 mod offsets;
 pub(crate) mod parcel;
+mod past_barriers;
 pub mod perm;
 mod pops;
 mod producer_keys;
@@ -160,6 +162,7 @@ pub use offset_commit::OffsetCommit;
 pub(crate) use offset_queries::{Asker, Reading};
 pub use offset_set::OffsetSet;
 pub use offsets::{OffsetCommand, Offsets, OffsetsImage, PendingReset};
+pub use past_barriers::{PastBarrier, PastBarriers};
 pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueueImage, Pops};
 pub use producer_keys::{DedupWindow, ProducerKeys};
@@ -224,6 +227,7 @@ pub struct State {
     pub lite_subscriptions: Arc<LiteSubscriptions>,
     pub layout: Arc<LayoutTable>,
     pub barriers: Arc<Barriers>,
+    pub past_barriers: Arc<PastBarriers>,
     pub handover: Arc<Handover>,
     pub journal: Arc<Journal>,
     pub records: Arc<Records>,
@@ -251,6 +255,7 @@ impl Default for State {
         let pops = Arc::new(Pops::new(offsets.clone(), carried.clone()));
         let archived = Arc::<Archived>::default();
         let spreads = Arc::<Spreads>::default();
+        let past_barriers = Arc::<PastBarriers>::default();
         Self {
             removals: Arc::new(Removals::new(
                 topics.clone(),
@@ -259,6 +264,7 @@ impl Default for State {
                 pops.clone(),
                 archived.clone(),
                 spreads.clone(),
+                past_barriers.clone(),
             )),
             deferred: offsets.deferred.clone(),
             reset_floors: Arc::default(),
@@ -288,6 +294,7 @@ impl Default for State {
             lite_subscriptions: Arc::default(),
             layout: Arc::default(),
             barriers: Arc::default(),
+            past_barriers,
             handover: Arc::default(),
             journal: Arc::default(),
             records: Arc::default(),
@@ -369,6 +376,7 @@ impl State {
             .with(self.events.clone())
             .with(self.awaited_readers.clone())
             .with(self.broadcast_places.clone())
+            .with(self.past_barriers.clone())
     }
 }
 

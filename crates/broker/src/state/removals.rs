@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::archived::Archived;
 use super::child_offsets::CHILDREN_FEATURE_LEVEL;
 use super::locks::Locks;
-use super::named::NamedCommand;
+use super::named::{Named, NamedCommand};
 use super::offsets::Offsets;
+use super::past_barriers::PastBarriers;
 use super::pops::Pops;
 use super::recent_deletions::RecentDeletions;
 use super::spreads::Spreads;
@@ -39,6 +40,7 @@ pub struct Removals {
     pops: Arc<Pops>,
     archived: Arc<Archived>,
     spreads: Arc<Spreads>,
+    past_barriers: Arc<PastBarriers>,
     pub recent: Arc<RecentDeletions>,
 }
 
@@ -51,8 +53,18 @@ impl Removals {
         pops: Arc<Pops>,
         archived: Arc<Archived>,
         spreads: Arc<Spreads>,
+        past_barriers: Arc<PastBarriers>,
     ) -> Self {
-        Self { recent: offsets.deletions.clone(), topics, offsets, locks, pops, archived, spreads }
+        Self {
+            recent: offsets.deletions.clone(),
+            topics,
+            offsets,
+            locks,
+            pops,
+            archived,
+            spreads,
+            past_barriers,
+        }
     }
 
     fn forget_consumers_of(&self, topic: &str) {
@@ -83,6 +95,10 @@ impl Table for Removals {
                 if self.spreads.has(&topic) {
                     self.spreads.remove(&topic);
                 }
+                self.past_barriers
+                    .of_topic(&topic)
+                    .iter()
+                    .for_each(|past| self.past_barriers.remove(past.name()));
                 self.archived.catalog.forget_topic(&topic);
                 self.forget_consumers_of(&topic);
             }
