@@ -103,10 +103,10 @@ impl PopWorkload {
             let id = format!("01{process:016X}{:08X}{number:08X}", self.clock.monotonic().as_secs());
             let queue = queue_of_message_group(&number.to_string(), QUEUES.unsigned_abs()).cast_signed();
             let known_end = self.history.lock().confirmed_end(queue);
+            let request = Self::send_request(number, &id);
             let mut attempts = 0;
             while attempts < SEND_ATTEMPTS {
                 attempts += 1;
-                let request = Self::send_request(number, &id);
                 let responses = calls.call::<pb::SendMessageResponse>(Method::SendMessage, &request).await;
                 if let Some(entry) = responses.and_then(|mut all| all.pop()?.entries.pop()) {
                     self.history.lock().stored.insert((queue, entry.offset), number);
