@@ -180,18 +180,20 @@ struct PendingConnection {
     waker: Option<Waker>,
 }
 
+/// Each program gets a host of its own, and some scenarios start one for every request.
+const FIRST_HOST_IP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
+
 /// Returns the address of a host.
 pub fn host_ip(host: HostId) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(10, 0, 0, host as u8 + 1))
+    IpAddr::V4(Ipv4Addr::from_bits(FIRST_HOST_IP.to_bits() + host as u32))
 }
 
 fn host_of(ip: IpAddr) -> Option<HostId> {
     match ip {
-        IpAddr::V4(ip) => match ip.octets() {
-            [10, 0, 0, last] if last > 0 => Some(usize::from(last) - 1),
-            _ => None,
-        },
-        IpAddr::V6(_) => None,
+        IpAddr::V4(ip) if matches!(ip.octets(), [10, 0, ..]) => {
+            ip.to_bits().checked_sub(FIRST_HOST_IP.to_bits()).map(|host| host as HostId)
+        }
+        _ => None,
     }
 }
 
@@ -883,5 +885,17 @@ impl Drop for HostSocket {
             direction.reader = None;
             direction.arrived.clear();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousands_of_hosts_have_their_own_addresses() {
+        assert_eq!(host_ip(0).to_string(), "10.0.0.1");
+        assert!((0..10_000).all(|host| host_of(host_ip(host)) == Some(host)));
+        assert_eq!(host_of(Ipv4Addr::LOCALHOST.into()), None);
     }
 }
