@@ -106,7 +106,6 @@ pub struct Broker<C: Connection> {
     send_encoder: Arc<SendEncoder>,
     submit_bytes: usize,
     delivery_control: Arc<DeliveryControl>,
-    memory_bytes: u64,
     pull_service: Arc<PullService>,
     pop_service: Arc<PopService>,
     lite: Arc<LiteService>,
@@ -163,7 +162,7 @@ impl<C: Connection> Broker<C> {
         let offsets = Arc::new(PendingOffsets::new(&limits, role, committed, dynamic_config.clone()));
         let replica = Arc::new(Replica::new(group, state, archive, env.threads.clone()));
         let locks = Arc::new(QueueLockManager::new(replica.clone(), &limits));
-        let queues = Arc::new(QueueLookup::new(replica.clone()));
+        let queues = Arc::new(QueueLookup::new(replica.clone(), env.memory_bytes));
         let levels = delay_levels.count();
         let clients = Arc::new(ClientRegistry::new(&limits));
         let traffic = Arc::new(Traffic::new(env.clock.clone(), &histogram_topics));
@@ -326,7 +325,6 @@ impl<C: Connection> Broker<C> {
             waiting_room,
             replica,
             delivery_control,
-            memory_bytes: env.memory_bytes,
             pull_service,
             pop_service,
             lite,

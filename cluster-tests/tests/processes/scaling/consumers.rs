@@ -1,5 +1,7 @@
 //! Consumers that one broker group knows, and another one has missed.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 use raftmq_cluster_tests::attack::receive_reply;
 use raftmq_message::RecordIter;
@@ -48,6 +50,13 @@ impl Client {
         self.join(group, "new", "CLUSTERING");
         let start = self.offset(request::QUERY_CONSUMER_OFFSET, group).unwrap();
         self.read(group, start)
+    }
+
+    /// Starts like a lite pull consumer that has sent no heartbeat yet.
+    fn read_as_new_puller(&mut self, group: &str) -> Vec<String> {
+        let stored = self.offset(request::QUERY_CONSUMER_OFFSET, group);
+        let start = stored.or_else(|| self.offset(request::GET_MAX_OFFSET, group)).unwrap();
+        bodies(&self.pull(group, start, "sysFlag=20 subscription=*"))
     }
 
     fn join(&mut self, group: &str, id: &str, model: &str) {
@@ -146,6 +155,11 @@ fn age_queue_at(cluster: &Cluster, mut client: Client) {
     cluster.succeed(1, "topic change Sales --retention 1s --yes");
     wait_until("the expiry", || client.offset(request::GET_MIN_OFFSET, "ledger") == Some(1));
     cluster.succeed(1, "topic change Sales --retention 1h --yes");
+}
+
+/// A subscription's time is rounded down, so it includes the messages of the last milliseconds.
+fn pass_rounding_of_starts() {
+    std::thread::sleep(Duration::from_millis(20));
 }
 
 #[test]
@@ -440,9 +454,15 @@ fn group_that_the_backup_lacks_gets_everything_since_the_restore() {
     wait_until("the leader", || cluster.run(1, "group create ledger").0 == 0);
     let mut running = Client::connect(address);
     running.send("first");
+    pass_rounding_of_starts();
     running.join("ledger", "running", "CLUSTERING");
     running.send("second");
-    assert_eq!(Client::connect(address).read_as_new_member("ledger"), ["first", "second"]);
+    wait_until("the lag", || cluster.json(1, "group show ledger")["lag"] == 2);
+    cluster.succeed(1, "offset copy ledger copy --yes");
+    for group in ["ledger", "copy"] {
+        assert_eq!(Client::connect(address).read_as_new_member(group), ["first", "second"], "{group}");
+    }
+    assert_eq!(Client::connect(address).read_as_new_puller("lite"), ["first", "second"]);
     assert_eq!(running.read("ledger", 3), ["first", "second"]);
 }
 
@@ -464,7 +484,7 @@ fn start_in_a_recreated_topic_outlasts_a_restart_and_ends_with_the_offsets() {
     cluster.succeed(1, "offset delete anew Sales --yes");
     age_queue(&cluster);
     client.send("earlier");
-    cluster.succeed(1, "topic show Sales");
+    pass_rounding_of_starts();
     expected.iter().for_each(|(group, _)| client.join(group, "first", "CLUSTERING"));
     client.send("owed");
 
@@ -475,6 +495,51 @@ fn start_in_a_recreated_topic_outlasts_a_restart_and_ends_with_the_offsets() {
     for (group, bodies) in expected {
         assert_eq!(Client::of_b(&cluster).read_as_new_member(group), bodies, "{group}");
     }
+}
+
+/// Returns a client of broker-b, on which Sales has been deleted under these readers, and now is an old topic with one message.
+fn recreate_topic(cluster: &Cluster, readers: &[&str]) -> Client {
+    let mut client = Client::of_b(cluster);
+    client.send("old");
+    for group in readers {
+        cluster.succeed(1, &format!("group create {group}"));
+        client.commit(group, 1);
+    }
+    cluster.succeed(1, "topic delete Sales --yes");
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-b");
+    age_queue(cluster);
+    client.send("owed");
+    pass_rounding_of_starts();
+    client
+}
+
+#[test]
+fn copies_and_pull_consumers_get_the_start_in_a_recreated_topic() {
+    let cluster = with_two_groups();
+    recreate_topic(&cluster, &["joined", "silent", "lite", "deleted"]).join("joined", "pod", "CLUSTERING");
+    for group in ["joined", "silent"] {
+        cluster.succeed(1, &format!("offset copy {group} {group}-copy --yes"));
+        assert_eq!(Client::of_b(&cluster).read_as_new_member(&format!("{group}-copy")), ["owed"], "{group}");
+    }
+    assert_eq!(Client::of_b(&cluster).read_as_new_puller("lite"), ["owed"]);
+    cluster.succeed(1, "group delete deleted --yes");
+    assert!(Client::of_b(&cluster).read_as_new_member("deleted").is_empty());
+}
+
+#[test]
+fn shrink_waits_for_a_group_that_has_only_subscribed_to_a_recreated_topic() {
+    let cluster = with_two_groups();
+    let mut client = recreate_topic(&cluster, &["joined"]);
+    cluster.succeed(1, "topic resize Sales --queues 2 --yes");
+    let fields = "a=shop b=Sales c=TBW102 d=1 e=1 f=0 g=1000 h=0";
+    assert_eq!(client.call(request::SEND_MESSAGE_V2, fields, "last").code, 0);
+    pass_rounding_of_starts();
+    Client::of_b(&cluster).join("joined", "pod", "CLUSTERING");
+
+    let plan = cluster.succeed(1, "topic resize Sales --queues 1 --yes --detach");
+    assert!(plan.contains("removal waits") && !plan.contains("No consumer group"), "{plan}");
+    wait_until("the wait", || cluster.succeed(1, "cluster layout").contains("consumer group joined"));
+    assert_eq!(bodies(&client.pull("joined", 0, "queueId=1 sysFlag=4 subscription=*")), ["last"]);
 }
 
 #[test]

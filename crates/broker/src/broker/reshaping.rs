@@ -48,6 +48,11 @@ impl<C: Connection> Broker<C> {
                 || is_bound(&self.replica, group, topic)
                 || self.locks.has_locks(group)
         });
+        let awaited = self.replica.state().awaited_readers.all();
+        let subscribers = awaited.iter().filter(|known| known.is_subscriber()).map(|known| known.key());
+        groups.extend(subscribers.filter(|key| key.topic == topic).map(|key| key.group.to_owned()));
+        groups.sort_unstable();
+        groups.dedup();
         groups
     }
 
@@ -216,6 +221,7 @@ impl<C: Connection> Broker<C> {
         let is_new = |group: &&String| {
             state.groups.has(group)
                 && !state.offsets.has_begun(group, topic)
+                && !state.awaited_readers.has_subscriber(group, topic)
                 && !is_bound(&self.replica, group, topic)
         };
         for group in groups.iter().filter(is_new) {

@@ -31,20 +31,12 @@ struct Beginning {
     gets_last_message: bool,
 }
 
-#[derive(Clone, Copy)]
-enum StoredAs {
-    Offsets,
-    /// A position in the log, which counts only for a consumer that asks for its offset. One with an old offset of its own would be
-    /// sent back to a stored offset, and skip what has arrived before its heartbeat.
-    AwaitedReader,
-}
-
 impl<C: Connection> Broker<C> {
     /// Returns where a consumer group starts in a queue in which it has no offset, or `None` if the consumer is free to choose. A
     /// queue that cannot be read is owed whole. May block on the disk.
     pub fn start_of(&self, group: &str, topic: &str, queue_id: u32) -> Option<Start> {
         let subscribed_ms = self.subscribed_ms(group, topic);
-        let newcomer = Newcomer { group, topic, subscribed_ms, memory_bytes: self.memory_bytes };
+        let newcomer = Newcomer { group, topic, subscribed_ms };
         self.queues.start_of(newcomer, queue_id).unwrap_or(Some(Start::Fixed(0)))
     }
 
@@ -65,8 +57,8 @@ impl<C: Connection> Broker<C> {
                 let (mut doubted, due): (Vec<_>, _) =
                     beginnings.partition(|beginning| self.may_keep_offsets(group, beginning));
                 doubted.retain(|beginning| self.can_await(beginning.reader(group)));
-                self.begin(group, due, StoredAs::Offsets).await;
-                self.begin(group, doubted, StoredAs::AwaitedReader).await;
+                note_failure(group, Box::pin(self.store_offsets(group, due)).await);
+                note_failure(group, Box::pin(self.store_positions(group, doubted)).await);
             }
         };
         drop(in_time(begin_all).await);
@@ -76,7 +68,8 @@ impl<C: Connection> Broker<C> {
     pub async fn begin_queried_topic(&self, group: &str, topic: &str) {
         if self.can_begin(group) {
             let beginnings = Vec::from_iter(self.beginning(group, topic));
-            drop(in_time(self.begin(group, beginnings, StoredAs::Offsets)).await);
+            let begin = async { note_failure(group, Box::pin(self.store_offsets(group, beginnings)).await) };
+            drop(in_time(begin).await);
         }
     }
 
@@ -125,72 +118,64 @@ impl<C: Connection> Broker<C> {
             && state.awaited_readers.find(reader).is_none()
     }
 
-    async fn begin(&self, group: &str, beginnings: Vec<Beginning>, form: StoredAs) {
-        if !beginnings.is_empty()
-            && let Err(error) = Box::pin(self.store_starts(group, beginnings, form)).await
-        {
-            tracing::debug!(%error, group, "the start of a consumer group is stored later");
-        }
-    }
-
-    async fn store_starts(
-        &self,
-        group: &str,
-        beginnings: Vec<Beginning>,
-        form: StoredAs,
-    ) -> Result<(), Error> {
-        let mut leadership = Leadership::current(&self.replica)?;
-        // Without this wait, a queue whose messages were only just acknowledged could look empty.
-        self.replica.wait_until_visible().await;
-        let log_end = self.replica.store().dispatched_physical_offset();
-        let queues = self.queues.clone();
-        let reader = group.to_owned();
-        let memory_bytes = self.memory_bytes;
-        let find = move |beginning: Beginning| {
-            let starts = beginning.starts(&queues, &reader, memory_bytes)?;
-            let since = match form {
-                StoredAs::AwaitedReader if !starts.is_empty() => beginning.position(&queues, log_end)?,
-                _ => log_end,
-            };
-            Ok(FoundStarts { beginning, starts, since })
-        };
-        let found: Result<Vec<_>, Error> =
-            self.replica.read(move |_| beginnings.into_iter().map(find).collect()).await?;
-        let mut found = found?;
-        found.retain(|found| !found.starts.is_empty());
-        if found.is_empty() {
+    async fn store_offsets(&self, group: &str, beginnings: Vec<Beginning>) -> Result<(), Error> {
+        if beginnings.is_empty() {
             return Ok(());
         }
-        // Deletions take this lock too.
-        let lock = leadership.lock_commits().await;
-        let state = self.replica.state();
-        found.retain(|FoundStarts { beginning: Beginning { topic, .. }, .. }| {
-            state.groups.has(group)
-                && state.topics.get(&topic.name).is_some_and(|now| Arc::ptr_eq(&now, topic))
-        });
-        match form {
-            StoredAs::Offsets => {
-                self.offsets
-                    .write_starts(&lock, found.into_iter().flat_map(|found| found.starts).collect())
-                    .await
-            }
-            StoredAs::AwaitedReader => {
-                let arrived_ms = Some(self.replica.group().clock().now_ms());
-                let add = |FoundStarts { beginning, since, .. }: FoundStarts| NamedCommand::Add {
-                    value: AwaitedReader { name: beginning.reader(group).name(), since, arrived_ms },
-                    max: AWAITED_READERS_MAX as u32,
-                };
-                write_in_parts(&lock, found.into_iter().map(add).collect()).await
-            }
+        let mut leadership = Leadership::current(&self.replica)?;
+        let reader = group.to_owned();
+        let found =
+            self.search(beginnings, move |beginning, queues| beginning.starts(queues, &reader)).await?;
+        if found.iter().all(|(_, starts)| starts.is_empty()) {
+            return Ok(());
         }
+        let lock = leadership.lock_commits().await;
+        let valid = found.into_iter().filter(|(beginning, _)| self.is_current(group, beginning));
+        self.offsets.write_starts(&lock, valid.flat_map(|(_, starts)| starts).collect()).await
+    }
+
+    /// Stores positions in the log, which count only for a consumer that asks for its offset. One with an old offset of its own would
+    /// be sent back to a stored offset, and skip what has arrived before its heartbeat.
+    async fn store_positions(&self, group: &str, beginnings: Vec<Beginning>) -> Result<(), Error> {
+        if beginnings.is_empty() {
+            return Ok(());
+        }
+        let mut leadership = Leadership::current(&self.replica)?;
+        let found = self.search(beginnings, Beginning::position).await?;
+        let lock = leadership.lock_commits().await;
+        let arrived_ms = Some(self.replica.group().clock().now_ms());
+        let valid = found.into_iter().filter(|(beginning, _)| self.is_current(group, beginning));
+        let additions = valid.map(|(beginning, since)| NamedCommand::Add {
+            value: AwaitedReader { name: beginning.reader(group).name(), since, arrived_ms },
+            max: AWAITED_READERS_MAX as u32,
+        });
+        write_in_parts(&lock, additions.collect()).await
+    }
+
+    /// Calls `find` for each beginning, on a thread that may wait for the disk.
+    async fn search<T: Send + 'static>(
+        &self,
+        beginnings: Vec<Beginning>,
+        find: impl Fn(&Beginning, &QueueLookup) -> Result<T, Error> + Clone + Send + Sync + 'static,
+    ) -> Result<Vec<(Beginning, T)>, Error> {
+        // Without this wait, a queue whose messages were only just acknowledged could look empty.
+        self.replica.wait_until_visible().await;
+        let queues = self.queues.clone();
+        let pair = move |beginning: Beginning| find(&beginning, &queues).map(|found| (beginning, found));
+        self.replica.read(move |_| beginnings.into_iter().map(pair).collect()).await?
+    }
+
+    /// The answer holds under the lock for commits, which deletions take too.
+    fn is_current(&self, group: &str, Beginning { topic, .. }: &Beginning) -> bool {
+        let state = self.replica.state();
+        state.groups.has(group) && state.topics.get(&topic.name).is_some_and(|now| Arc::ptr_eq(&now, topic))
     }
 }
 
-struct FoundStarts {
-    beginning: Beginning,
-    starts: Vec<OffsetCommit>,
-    /// The physical offset from which an awaited reader is owed messages.
-    since: u64,
+fn note_failure(group: &str, outcome: Result<(), Error>) {
+    if let Err(error) = outcome {
+        tracing::debug!(%error, group, "the start of a consumer group is stored later");
+    }
 }
 
 impl Beginning {
@@ -198,8 +183,9 @@ impl Beginning {
         ReaderKey { group, topic: &self.topic.name, broadcaster: None }
     }
 
-    /// Returns the physical offset of the first message since the subscription, or else `log_end`. May block on the disk.
-    fn position(&self, queues: &QueueLookup, log_end: u64) -> Result<u64, Error> {
+    /// Returns the physical offset of the first message since the subscription, or else the end of the log. May block on the disk.
+    fn position(&self, queues: &QueueLookup) -> Result<u64, Error> {
+        let log_end = queues.store().dispatched_physical_offset();
         let Some(subscribed_ms) = self.subscribed_ms else { return Ok(log_end) };
         let topic = &self.topic.name;
         self.queue_ids.iter().try_fold(log_end, |earliest, &queue_id| {
@@ -210,18 +196,13 @@ impl Beginning {
     }
 
     /// May block on the disk.
-    fn starts(
-        &self,
-        queues: &QueueLookup,
-        group: &str,
-        memory_bytes: u64,
-    ) -> Result<Vec<OffsetCommit>, Error> {
+    fn starts(&self, queues: &QueueLookup, group: &str) -> Result<Vec<OffsetCommit>, Error> {
         let topic = &self.topic.name;
         // A young topic begins at its first messages anyway, but a deployment can outlast its youth.
-        if !self.is_added && self.queue_ids.iter().all(|id| queues.is_young(topic, *id, memory_bytes)) {
+        if !self.is_added && self.queue_ids.iter().all(|id| queues.is_young(topic, *id)) {
             return Ok(Vec::new());
         }
-        let newcomer = Newcomer { group, topic, subscribed_ms: self.subscribed_ms, memory_bytes };
+        let newcomer = Newcomer { group, topic, subscribed_ms: self.subscribed_ms };
         let start = |&queue_id: &u32| {
             let offset = match self.gets_last_message {
                 true => queues.start_of_pop(newcomer, queue_id)?,

@@ -206,9 +206,17 @@ pub(crate) async fn write_in_parts<T: Named>(
     leadership: &Leadership,
     commands: Vec<NamedCommand<T>>,
 ) -> Result<(), Error> {
+    write_in_parts_for(Purpose::Consumption, leadership, commands).await
+}
+
+pub(crate) async fn write_in_parts_for<T: Named>(
+    purpose: Purpose,
+    leadership: &Leadership,
+    commands: Vec<NamedCommand<T>>,
+) -> Result<(), Error> {
     for commands in commands.chunks(T::PER_CHANGE_MAX) {
         if let Some(change) = Change::from_commands::<NamedTable<T>>(commands.iter().cloned())? {
-            leadership.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
+            leadership.write(Entry::Change(purpose, change)).in_time().await?;
         }
     }
     Ok(())

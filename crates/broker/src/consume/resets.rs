@@ -13,14 +13,14 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
-use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
 use crate::consume::offsets::{PendingOffsets, split_resets};
 use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, topics_of};
+use crate::consume::owed_starts::{forget_starts, topics_with_start};
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
-use crate::consume::rewinds::Rewinds;
+use crate::consume::rewinds::{Rewinds, load_barriers};
 use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
@@ -341,17 +341,21 @@ impl OffsetResetter {
         Ok(true)
     }
 
-    /// Loads the pieces of the archive that [`Self::target_offset`] reads.
+    /// Loads the pieces of the archive that [`Self::target_offset`] and [`Rewinds::raise_barriers`] read.
     async fn load_target(
         &self,
         topic: &str,
         queue_ids: Range<u32>,
         target: OffsetTarget,
     ) -> Result<(), Error> {
-        let Some(time_ms) = target.time_ms() else { return Ok(()) };
+        if matches!(target, OffsetTarget::End) {
+            return Ok(());
+        }
         let queues = self.queues.clone();
         let topic = topic.to_owned();
-        let search = move |_: &Replica| {
+        let search = move |replica: &Replica| {
+            load_barriers(replica, &topic, queue_ids.clone(), target.time_ms());
+            let Some(time_ms) = target.time_ms() else { return Ok(Vec::new()) };
             read_all(queue_ids.map(|id| queues.offset_at_time(&topic, id, time_ms, Boundary::Lower)))
         };
         self.replica.read(search).await?.map(drop)
@@ -402,10 +406,12 @@ impl OffsetResetter {
         self.offsets.flush(&self.replica).await;
         let state = self.replica.state();
         let is_copied = |topic: &str| !is_retry_queue(topic) && is_selected(topic);
+        let topics = topics_with_start(state, source).into_iter().filter(|topic| is_copied(topic)).collect();
+        let mut commits = Box::pin(self.unstored_starts(source, topics)).await?;
         // The offsets are read first, so a message that becomes a retry meanwhile is copied in at least one of its places.
         let lock = leadership.lock_copies().await;
-        let mut commits = [self.queues.awaited_starts(source), state.offsets.of_group(source)].concat();
-        commits.retain(|commit| is_copied(&commit.topic));
+        commits.retain(|start| state.offsets.get(source, &start.topic, start.queue_id).is_none());
+        commits.extend(state.offsets.of_group(source).into_iter().filter(|commit| is_copied(&commit.topic)));
         let lane_set = state.lanes.lane_set_of(source).filter(|lane_set| lane_set.base == source);
         let mut resets = Vec::new();
         for OffsetCommit { topic, queue_id, mut offset, .. } in commits {
@@ -454,6 +460,15 @@ impl OffsetResetter {
             self.copy_to_retries(&leadership.lock_copies().await, &queue, &offsets).await?;
         }
         Box::pin(self.retries.bequeath(&mut leadership, retries, destination, is_selected)).await
+    }
+
+    async fn unstored_starts(&self, group: &str, topics: Vec<String>) -> Result<Vec<OffsetCommit>, Error> {
+        let queues = self.queues.clone();
+        let group = group.to_owned();
+        let find = move |_: &Replica| {
+            topics.iter().flat_map(|topic| queues.unstored_starts(&group, topic)).collect()
+        };
+        Ok(self.replica.read(find).await?)
     }
 
     /// Returns a group's messages in flight that no offset reaches any more, because only a parcel has them.

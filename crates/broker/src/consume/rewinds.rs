@@ -1,6 +1,7 @@
 //! Keeps the order for a consumer group that is reset to before a change of its topic's queues.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,11 +47,8 @@ impl Rewinds {
         if replica.group().feature_level() < Barriers::HOLD_FEATURE_LEVEL {
             return Ok(());
         }
-        let state = replica.state();
-        let mut past = state.past_barriers.of_topic(topic);
-        past.retain(|past| time_ms.is_none_or(|time_ms| time_ms <= past.closed_ms));
-        let mut barriers = Vec::from_iter(past.iter().map(|past| past.barrier.clone()));
-        let present = state.barriers.of_topic(topic);
+        let mut barriers = past_barriers(replica, topic, time_ms);
+        let present = replica.state().barriers.of_topic(topic);
         let open = present.iter().filter(|barrier| barrier.stage < Stage::Closed);
         let holds = open.map(|barrier| BarrierCommand::Hold {
             id: barrier.reshaping.id,
@@ -73,6 +71,23 @@ impl Rewinds {
             leadership.write(Entry::command::<Barriers>(Purpose::FreeingSpace, &command)?).in_time().await?;
         }
         Ok(())
+    }
+}
+
+/// Returns the barriers of a topic's finished changes, without those that had closed by `time_ms`.
+fn past_barriers(replica: &Replica, topic: &str, time_ms: Option<i64>) -> Vec<Barrier> {
+    let past = replica.state().past_barriers.of_topic(topic).into_iter();
+    past.filter(|past| time_ms.is_none_or(|time_ms| time_ms <= past.closed_ms))
+        .map(|past| past.barrier.clone())
+        .collect()
+}
+
+/// Loads the pieces of the archive that [`may_precede`] reads.
+pub(super) fn load_barriers(replica: &Replica, topic: &str, queue_ids: Range<u32>, time_ms: Option<i64>) {
+    for barrier in past_barriers(replica, topic, time_ms) {
+        for queue_id in queue_ids.clone() {
+            drop(QueueReader::new(replica, topic, queue_id).offset_from(barrier.closed_at()));
+        }
     }
 }
 

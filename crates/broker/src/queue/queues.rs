@@ -14,15 +14,17 @@ use crate::replica::Replica;
 /// Looks up queues, offsets and records in this member's store.
 pub struct QueueLookup {
     pub(super) replica: Arc<Replica>,
+    /// The size of the machine's memory.
+    pub(super) memory_bytes: u64,
 }
 
 impl QueueLookup {
     /// Reads from this member's store, which may lag behind the leader's.
-    pub fn new(replica: Arc<Replica>) -> Self {
-        Self { replica }
+    pub fn new(replica: Arc<Replica>, memory_bytes: u64) -> Self {
+        Self { replica, memory_bytes }
     }
 
-    pub(super) fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         self.replica.store()
     }
 

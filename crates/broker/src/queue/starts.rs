@@ -1,12 +1,14 @@
-//! Decides where a reader starts in a queue in which it has no offset. Heartbeats, pulls and pops share this rule.
+//! Decides where a reader starts in a queue in which it has no offset. Consumers and the commands of operators share this rule.
 
 use std::time::Duration;
 
+use raftmq_archive::optional;
 use raftmq_store::Boundary;
 
 use super::queues::QueueLookup;
 use crate::error::Error;
 use crate::limits::RETURN_MS;
+use crate::replica::Replica;
 use crate::state::{AwaitedReader, BroadcasterKey, OffsetCommit, ReaderKey};
 
 #[derive(Clone, Copy, Debug)]
@@ -31,8 +33,26 @@ pub(crate) struct Newcomer<'a> {
     pub(crate) topic: &'a str,
     /// The time since which it is known to want the topic.
     pub(crate) subscribed_ms: Option<i64>,
-    /// The size of the machine's memory.
-    pub(crate) memory_bytes: u64,
+}
+
+/// Returns the physical offset from which a consumer group is owed a topic because it is awaited, or because it may have lost its
+/// offsets: with a deleted topic of this name, or in a restore from before its beginning.
+pub(crate) fn owed_since(
+    replica: &Replica,
+    Newcomer { group, topic, subscribed_ms }: Newcomer<'_>,
+) -> Option<u64> {
+    let state = replica.state();
+    let deletions = &state.removals.recent;
+    if deletions.owes_start(group, topic) {
+        return Some(0);
+    }
+    let awaited = state.awaited_readers.find(ReaderKey { group, topic, broadcaster: None });
+    let first_seen_ms = awaited.as_ref().and_then(|known| known.arrived_ms).or(subscribed_ms);
+    let is_recent = |restored_ms: i64| {
+        first_seen_ms.unwrap_or_else(|| replica.group().clock().now_ms()) - restored_ms < RETURN_MS
+    };
+    let restored_end = deletions.restores().pop().filter(|_| replica.restored_ms().is_some_and(is_recent));
+    awaited.map(|known| known.since).into_iter().chain(restored_end).min()
 }
 
 impl QueueLookup {
@@ -41,9 +61,9 @@ impl QueueLookup {
     /// # Errors
     /// The queue could not be read.
     pub(crate) fn start_of(&self, newcomer: Newcomer<'_>, queue_id: u32) -> Result<Option<Start>, Error> {
-        let Newcomer { group, topic, subscribed_ms, memory_bytes } = newcomer;
+        let Newcomer { group, topic, subscribed_ms } = newcomer;
         let id = queue_id.cast_signed();
-        let recent = || self.is_young(topic, queue_id, memory_bytes).then_some(0);
+        let recent = || self.is_young(topic, queue_id).then_some(0);
         if let Some(offset) = self.lane_start(group, topic, queue_id).or_else(recent) {
             return Ok(Some(Start::Fixed(offset)));
         }
@@ -57,24 +77,11 @@ impl QueueLookup {
             }
             false => None,
         };
-        let first_seen_ms = awaited.as_ref().and_then(|known| known.arrived_ms).or(subscribed_ms);
-        let lost = first_seen_ms.and_then(|time_ms| self.start_after_loss(group, topic, queue_id, time_ms));
-        let awaited = awaited.map(|known| self.offset_since(topic, queue_id, known.since));
+        let claimed =
+            owed_since(&self.replica, newcomer).map(|since| self.offset_since(topic, queue_id, since));
         let first = self.offset_bounds(topic, queue_id).0;
-        let owed = [subscribed.transpose()?, awaited, unseen, lost].into_iter().flatten().min();
+        let owed = [subscribed.transpose()?, claimed, unseen].into_iter().flatten().min();
         Ok(owed.map(|owed| if owed <= first { Start::Fixed(first) } else { Start::AtLatest(owed) }))
-    }
-
-    /// Returns the start of a subscriber whose group may have lost its offset: with a deleted topic of this name, or in a restore from
-    /// before its beginning. May block on the disk.
-    fn start_after_loss(&self, group: &str, topic: &str, queue_id: u32, subscribed_ms: i64) -> Option<u64> {
-        let deletions = &self.replica.state().removals.recent;
-        if deletions.owes_start(group, topic) {
-            return Some(0);
-        }
-        let restored_end = deletions.restores().pop()?;
-        (subscribed_ms - self.replica.restored_ms()? < RETURN_MS)
-            .then(|| self.offset_since(topic, queue_id, restored_end))
     }
 
     /// Returns the time of a subscription that has this age. Both clocks are rounded, and an early start is the safe one.
@@ -83,8 +90,8 @@ impl QueueLookup {
     }
 
     /// Returns true if every new consumer group starts at a queue's first message. May block on the disk.
-    pub(crate) fn is_young(&self, topic: &str, queue_id: u32, memory_bytes: u64) -> bool {
-        initial_offset(self.new_group_queue(topic, queue_id.cast_signed()), memory_bytes).is_some()
+    pub(crate) fn is_young(&self, topic: &str, queue_id: u32) -> bool {
+        initial_offset(self.new_group_queue(topic, queue_id.cast_signed()), self.memory_bytes).is_some()
     }
 
     /// Like [`Self::start_of`], for a consumer that pops from the end. As in RocketMQ, it gets the last message too.
@@ -147,7 +154,7 @@ impl QueueLookup {
         Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
     }
 
-    /// Returns the offset of the first message that an awaited reader is owed in a queue. May block on the disk.
+    /// Returns the offset of the first message that an awaited broadcaster is owed in a queue. May block on the disk.
     pub fn awaited_offset(&self, reader: ReaderKey<'_>, queue_id: u32) -> Option<u64> {
         Some(self.offset_since(reader.topic, queue_id, self.replica.state().awaited_readers.since(reader)?))
     }
@@ -165,23 +172,21 @@ impl QueueLookup {
         }
     }
 
-    /// Returns the [start](Self::awaited_offset) in each queue in which a consumer group is awaited. May block on the disk.
-    pub fn awaited_starts(&self, group: &str) -> Vec<OffsetCommit> {
+    /// Like [`Self::start_of`], for a consumer group whose members need not be running. A queue that cannot be read is owed whole.
+    pub(crate) fn start_of_absent(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        let start = optional(|| self.start_of(Newcomer { group, topic, subscribed_ms: None }, queue_id));
+        start.map_or(Some(0), |start| start.map(Start::offset))
+    }
+
+    /// Returns a consumer group's start in each queue of a topic in which it has no offset. May block on the disk.
+    pub fn unstored_starts(&self, group: &str, topic: &str) -> Vec<OffsetCommit> {
         let state = self.replica.state();
-        let mut starts = Vec::new();
-        for topic in &state.awaited_readers.topics_of(group) {
-            let queues = 0..state.topics.get(topic).map_or(0, |topic| topic.read_queues);
-            for queue_id in queues.filter(|id| state.offsets.get(group, topic, *id).is_none()) {
-                let offset = self.awaited_offset(ReaderKey { group, topic, broadcaster: None }, queue_id);
-                starts.extend(offset.map(|offset| OffsetCommit {
-                    group: group.to_owned(),
-                    topic: topic.clone(),
-                    queue_id,
-                    offset,
-                }));
-            }
-        }
-        starts
+        let queues = 0..state.topics.get(topic).map_or(0, |topic| topic.read_queues);
+        let start = |queue_id: u32| {
+            let offset = self.start_of_absent(group, topic, queue_id)?;
+            Some(OffsetCommit { group: group.to_owned(), topic: topic.to_owned(), queue_id, offset })
+        };
+        queues.filter(|id| state.offsets.get(group, topic, *id).is_none()).filter_map(start).collect()
     }
 
     /// Returns the offset at which a consumer group should start in a queue for which it has no committed offset. Returns `None`

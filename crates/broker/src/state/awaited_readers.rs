@@ -46,7 +46,7 @@ impl<'a> ReaderKey<'a> {
 pub struct AwaitedReader {
     /// The name of the [`ReaderKey`].
     pub(crate) name: String,
-    /// The reader is owed the messages from this physical offset on.
+    /// The reader is owed at least the messages from this physical offset on.
     pub(crate) since: u64,
     /// The time at which the reader has registered here. It asks for its place a little later.
     pub(crate) arrived_ms: Option<i64>,
@@ -85,6 +85,11 @@ impl AwaitedReaders {
         let all = self.of_group(group);
         let keys = all.iter().map(|known| known.key()).filter(|key| key.broadcaster.is_none());
         keys.map(|key| key.topic.to_owned()).collect()
+    }
+
+    /// Returns true if a consumer group is awaited in a topic because of its own heartbeat.
+    pub(crate) fn has_subscriber(&self, group: &str, topic: &str) -> bool {
+        self.find(ReaderKey { group, topic, broadcaster: None }).is_some_and(|known| known.is_subscriber())
     }
 
     /// Returns the physical offset from which a reader is owed messages.

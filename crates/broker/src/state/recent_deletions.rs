@@ -343,6 +343,13 @@ impl RecentDeletions {
             && self.awaits(OffsetHolder::start_of(group, topic))
     }
 
+    /// Returns the topics in which a consumer group is [owed the start](Self::owes_start), whether they exist again or not.
+    pub(crate) fn topics_owed_to(&self, group: &str) -> Vec<String> {
+        let topics = self.known.read().topics.clone();
+        let read = topics.by_number.values().filter(|deletion| deletion.offsets.contains_key(group));
+        read.map(|deletion| deletion.name.clone()).filter(|topic| self.owes_start(group, topic)).collect()
+    }
+
     pub(crate) fn forget_start(&self, group: &str, topic: &str) {
         if self.owes_start(group, topic) {
             self.mark(OffsetHolder::start_of(group, topic));

@@ -63,7 +63,7 @@ pub(super) async fn receive(call: &Call, request: &pb::ReceiveMessageRequest) ->
         max_messages,
         invisible,
         wait: call.poll_time(request.long_polling_timeout),
-        start: StartAt::Last { memory_bytes: context.process.world.memory_bytes },
+        start: StartAt::Last,
         is_orderly: group.consume_message_orderly,
         attempt_id: match request.auto_renew {
             true => Some(call.answers.id),

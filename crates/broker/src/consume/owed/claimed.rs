@@ -7,6 +7,7 @@ use raftmq_message::topic::group_of_dlq_topic;
 
 use super::backlog::{Backlog, for_each_topic};
 use crate::queue::reader::QueueReader;
+use crate::queue::starts::{Newcomer, owed_since};
 use crate::replica::Replica;
 use crate::state::ReaderKey;
 
@@ -30,8 +31,10 @@ pub(crate) fn for_each_claim(replica: &Replica, mut visit: impl FnMut(&str, &str
     }
     for awaited in state.awaited_readers.all() {
         let ReaderKey { group, topic, broadcaster: None } = awaited.key() else { continue };
+        let since =
+            owed_since(replica, Newcomer { group, topic, subscribed_ms: None }).unwrap_or(awaited.since);
         let backlog = |queue_id: u32| {
-            let start = optional(|| QueueReader::new(replica, topic, queue_id).offset_from(awaited.since));
+            let start = optional(|| QueueReader::new(replica, topic, queue_id).offset_from(since));
             Backlog::new(replica, group, topic, queue_id, start.ok())
         };
         if let Some(settings) = state.topics.get(topic).filter(|_| !state.offsets.has_begun(group, topic)) {

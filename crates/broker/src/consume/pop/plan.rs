@@ -558,9 +558,8 @@ impl<'a> SubscriptionPlan<'a> {
         let first_offset = |queue_id: u32| {
             let first = queues.offset_bounds(&topic.name, queue_id).0;
             let offset = match start {
-                StartAt::Last { memory_bytes } if is_topic_new => {
-                    let newcomer =
-                        Newcomer { group: self.group, topic: &topic.name, subscribed_ms, memory_bytes };
+                StartAt::Last if is_topic_new => {
+                    let newcomer = Newcomer { group: self.group, topic: &topic.name, subscribed_ms };
                     queues.start_of_pop(newcomer, queue_id)?
                 }
                 _ => queues.lane_start(self.group, &topic.name, queue_id).unwrap_or(first),

@@ -17,9 +17,7 @@ pub(super) const FREE_INTERRUPTIONS_MAX: u32 = 3;
 pub enum StartAt {
     First,
     /// The last message, or an earlier [start](crate::queue::starts).
-    Last {
-        memory_bytes: u64,
-    },
+    Last,
 }
 
 pub struct Receive {

@@ -88,11 +88,7 @@ pub(crate) async fn pop(
     let receive = Receive {
         max_messages: message_count(header.max_msg_nums)?,
         invisible: duration_of("invisibleTime", header.invisible_time)?,
-        start: if header.init_mode == 0 {
-            StartAt::First
-        } else {
-            StartAt::Last { memory_bytes: context.process.world.memory_bytes }
-        },
+        start: if header.init_mode == 0 { StartAt::First } else { StartAt::Last },
         client_id: context
             .broker
             .clients()

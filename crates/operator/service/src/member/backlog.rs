@@ -58,8 +58,8 @@ impl LocalMember {
     ) -> Option<OffsetCommit> {
         let queues = self.broker().queues();
         let all = self.state().awaited_readers.all();
-        let groups = BTreeSet::from_iter(all.iter().map(|known| known.key().group));
-        let mut starts = groups.into_iter().flat_map(|group| queues.awaited_starts(group));
+        let readers = all.iter().map(|known| known.key()).filter(|key| key.broadcaster.is_none());
+        let mut starts = readers.flat_map(|key| queues.unstored_starts(key.group, key.topic));
         starts.find(|start| {
             is_selected(start) && start.offset < queues.offset_bounds(&start.topic, start.queue_id).1
         })
