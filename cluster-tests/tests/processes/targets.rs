@@ -262,6 +262,18 @@ fn commands_lose_no_message_unseen() {
     folder.expect("group create paused", 0, "");
     folder.expect("group change paused --enabled false --yes", 0, "");
     folder.expect("receive T --group paused", 4, "paused");
+    folder.expect("group create held", 0, "");
+    folder.expect("group pause held", 0, "");
+    let mut held = folder
+        .command("receive T --group held")
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut hints = BufReader::new(held.stderr.take().unwrap()).lines();
+    assert!(hints.any(|line| line.unwrap().contains("raftmq group show held")));
+    folder.expect("group resume held", 0, "");
+    assert!(held.wait().unwrap().success());
     folder.expect("receive Unknown", 3, "there is no topic");
     folder.expect("settings set expiry_paused true", 0, "");
     for change in ["topic change T --attribute retention.ms=1", "settings set expiry_paused false"] {

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::pipe::OutputPipe;
 use super::print::MessagePrinter;
+use crate::cli::operations::terminal::note;
 
 /// The maximum number of messages per pull, as in the pull consumer of the official clients.
 const PULL_MESSAGES_MAX: usize = 32;
@@ -19,6 +20,8 @@ const PULL_MESSAGES_MAX: usize = 32;
 const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// A member without an assigned queue gives up after this time. Normally the group assigns queues within milliseconds.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member says why it may be waiting once its backlog has brought no message for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// A member of a consumer group that prints the messages it consumes.
 pub(super) struct GroupReader<'a> {
@@ -58,6 +61,7 @@ impl<'a> GroupReader<'a> {
     ) -> anyhow::Result<()> {
         let joined_at = Instant::now();
         let mut pipe = OutputPipe::new();
+        let mut hint_at = Some(joined_at + SILENCE_MAX);
         loop {
             for message in self.consumer.poll(POLL_TIMEOUT).await? {
                 let printed = self.printer.print(&message);
@@ -70,6 +74,7 @@ impl<'a> GroupReader<'a> {
                     self.commit_printed().await;
                 }
                 printed?;
+                hint_at = hint_at.map(|_| Instant::now() + SILENCE_MAX);
             }
             let assigned = self.consumer.assignment();
             // Commit after printing, so that no unprinted message counts as consumed. The commit is local: the client sends the
@@ -88,6 +93,11 @@ impl<'a> GroupReader<'a> {
                 );
             } else if self.has_read(&assigned, &mut ends).await? {
                 return Ok(());
+            } else if hint_at.take_if(|at| *at <= Instant::now()).is_some() {
+                note(&format!(
+                    "Still waiting for the backlog of {0}. `raftmq group show {0}` tells whether it is paused or limited.",
+                    self.group
+                ));
             }
         }
     }

@@ -115,7 +115,7 @@ pub(crate) async fn run(args: &ReceiveArgs, world: World) -> anyhow::Result<()> 
     }
 }
 
-/// Fails if the group is paused or forbidden. A member would repeat its refused pulls without end.
+/// Fails if the group is disabled or forbidden. A member would repeat its refused pulls without end.
 async fn check_may_consume(
     client: &Client,
     group: &str,
