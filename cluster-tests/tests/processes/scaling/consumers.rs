@@ -64,10 +64,12 @@ impl Client {
     }
 
     fn join_with_filter(&mut self, group: &str, id: &str, model: &str, tag: &str) {
-        let subscription =
-            json!({ "topic": "Sales", "subString": tag, "expressionType": "TAG", "subVersion": 0 });
-        let consumer =
-            json!({ "groupName": group, "messageModel": model, "subscriptionDataSet": [subscription] });
+        self.join_as(json!({ "groupName": group, "messageModel": model }), id, tag);
+    }
+
+    fn join_as(&mut self, mut consumer: Value, id: &str, tag: &str) {
+        consumer["subscriptionDataSet"] =
+            json!([{ "topic": "Sales", "subString": tag, "expressionType": "TAG", "subVersion": 0 }]);
         let heartbeat = json!({ "clientID": id, "consumerDataSet": [consumer] }).to_string();
         assert_eq!(self.call(request::HEART_BEAT, "", &heartbeat).code, 0);
     }
@@ -459,11 +461,21 @@ fn group_that_the_backup_lacks_gets_everything_since_the_restore() {
     running.send("second");
     wait_until("the lag", || cluster.json(1, "group show ledger")["lag"] == 2);
     cluster.succeed(1, "offset copy ledger copy --yes");
-    for group in ["ledger", "copy"] {
+    for group in ["rewound", "stopped"] {
+        Client::connect(address).join(group, "pod", "CLUSTERING");
+    }
+    cluster.succeed(1, "offset reset rewound Sales --to last --rewind-only --yes");
+    for group in ["ledger", "copy", "rewound"] {
         assert_eq!(Client::connect(address).read_as_new_member(group), ["first", "second"], "{group}");
     }
-    assert_eq!(Client::connect(address).read_as_new_puller("lite"), ["first", "second"]);
+    assert!(Client::connect(address).read_as_new_puller("lite").is_empty(), "it may be seeking the end");
     assert_eq!(running.read("ledger", 3), ["first", "second"]);
+
+    std::fs::remove_dir_all(cluster.folder.path("backups")).unwrap();
+    cluster.succeed(1, "backup backups");
+    let address = cluster.restore_first_group("");
+    wait_until("the leader", || cluster.run(1, "group create later").0 == 0);
+    assert_eq!(Client::connect(address).read_as_new_member("stopped"), ["first", "second"]);
 }
 
 #[test]
@@ -516,30 +528,49 @@ fn recreate_topic(cluster: &Cluster, readers: &[&str]) -> Client {
 #[test]
 fn copies_and_pull_consumers_get_the_start_in_a_recreated_topic() {
     let cluster = with_two_groups();
-    recreate_topic(&cluster, &["joined", "silent", "lite", "deleted"]).join("joined", "pod", "CLUSTERING");
+    recreate_topic(&cluster, &["joined", "silent", "lite", "deleted", "dropped"]).join(
+        "joined",
+        "pod",
+        "CLUSTERING",
+    );
     for group in ["joined", "silent"] {
         cluster.succeed(1, &format!("offset copy {group} {group}-copy --yes"));
         assert_eq!(Client::of_b(&cluster).read_as_new_member(&format!("{group}-copy")), ["owed"], "{group}");
     }
     assert_eq!(Client::of_b(&cluster).read_as_new_puller("lite"), ["owed"]);
     cluster.succeed(1, "group delete deleted --yes");
-    assert!(Client::of_b(&cluster).read_as_new_member("deleted").is_empty());
+    cluster.succeed(1, "offset delete dropped Sales --yes");
+    for group in ["deleted", "dropped"] {
+        assert!(Client::of_b(&cluster).read_as_new_member(group).is_empty(), "{group}");
+    }
 }
 
 #[test]
 fn shrink_waits_for_a_group_that_has_only_subscribed_to_a_recreated_topic() {
     let cluster = with_two_groups();
-    let mut client = recreate_topic(&cluster, &["joined"]);
+    let mut client = recreate_topic(&cluster, &["joined", "pulling"]);
     cluster.succeed(1, "topic resize Sales --queues 2 --yes");
     let fields = "a=shop b=Sales c=TBW102 d=1 e=1 f=0 g=1000 h=0";
     assert_eq!(client.call(request::SEND_MESSAGE_V2, fields, "last").code, 0);
     pass_rounding_of_starts();
     Client::of_b(&cluster).join("joined", "pod", "CLUSTERING");
+    Client::of_b(&cluster).join_as(
+        json!({ "groupName": "pulling", "consumeType": "CONSUME_ACTIVELY" }),
+        "pod",
+        "*",
+    );
 
     let plan = cluster.succeed(1, "topic resize Sales --queues 1 --yes --detach");
     assert!(plan.contains("removal waits") && !plan.contains("No consumer group"), "{plan}");
-    wait_until("the wait", || cluster.succeed(1, "cluster layout").contains("consumer group joined"));
-    assert_eq!(bodies(&client.pull("joined", 0, "queueId=1 sysFlag=4 subscription=*")), ["last"]);
+    for group in ["joined", "pulling"] {
+        wait_until(group, || {
+            cluster.succeed(1, "cluster layout").contains(&format!("consumer group {group}"))
+        });
+        assert_eq!(bodies(&client.pull(group, 0, "queueId=1 sysFlag=4 subscription=*")), ["last"]);
+        let commit = format!("consumerGroup={group} queueId=1 commitOffset=1");
+        assert_eq!(client.call(request::UPDATE_CONSUMER_OFFSET, &commit, "").code, 0);
+    }
+    assert_eq!(cluster.json(1, "cluster layout --wait")["change"]["state"], "done");
 }
 
 #[test]

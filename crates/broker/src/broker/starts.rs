@@ -1,11 +1,9 @@
-//! Stores the start of a consumer group whose subscribers start at the end of a topic.
+//! Stores the start of a consumer group whose subscribers start at the end of a topic, or return to a recreated one.
 //!
 //! A client can take a queue long after its heartbeat. During a deployment, it even leaves queues to older consumers that never
 //! read them. So the end that counts is the one at the time of the subscription. Any other consumer chooses its own start.
 
 use std::sync::Arc;
-
-use raftmq_store::Boundary;
 
 use super::Broker;
 use crate::clients::{Connection, SubscriptionLookup};
@@ -80,14 +78,18 @@ impl<C: Connection> Broker<C> {
             && !self.clients.is_broadcasting(group)
     }
 
+    /// In a recreated topic, a former reader starts at the first messages whatever its consumers ask for.
+    fn knows_start(&self, group: &str, topic: &str) -> bool {
+        self.clients.starts_at_queue_end(group, topic)
+            || self.replica.state().removals.recent.owes_start(group, topic)
+                && self.clients.subscription_version(group, topic).is_some()
+    }
+
     fn beginning(&self, group: &str, name: &str) -> Option<Beginning> {
         let topic = self.replica.state().topics.get(name).filter(|_| !is_retry_queue(name))?;
         let is_missing = |queue_id: &u32| self.offsets.get(group, name, *queue_id).is_none();
         let queue_ids: Vec<_> = (0..topic.read_queues).filter(is_missing).collect();
-        if queue_ids.is_empty()
-            || !self.clients.starts_at_queue_end(group, name)
-            || is_bound(&self.replica, group, name)
-        {
+        if queue_ids.is_empty() || !self.knows_start(group, name) || is_bound(&self.replica, group, name) {
             return None;
         }
         let pops = self.consumer_groups.request_mode(group, name).is_pop || self.clients.has_popper(group);
@@ -141,7 +143,11 @@ impl<C: Connection> Broker<C> {
             return Ok(());
         }
         let mut leadership = Leadership::current(&self.replica)?;
-        let found = self.search(beginnings, Beginning::position).await?;
+        let reader = group.to_owned();
+        let position = move |beginning: &Beginning, queues: &QueueLookup| {
+            queues.position_of(beginning.newcomer(&reader), &beginning.queue_ids)
+        };
+        let found = self.search(beginnings, position).await?;
         let lock = leadership.lock_commits().await;
         let arrived_ms = Some(self.replica.group().clock().now_ms());
         let valid = found.into_iter().filter(|(beginning, _)| self.is_current(group, beginning));
@@ -183,16 +189,8 @@ impl Beginning {
         ReaderKey { group, topic: &self.topic.name, broadcaster: None }
     }
 
-    /// Returns the physical offset of the first message since the subscription, or else the end of the log. May block on the disk.
-    fn position(&self, queues: &QueueLookup) -> Result<u64, Error> {
-        let log_end = queues.store().dispatched_physical_offset();
-        let Some(subscribed_ms) = self.subscribed_ms else { return Ok(log_end) };
-        let topic = &self.topic.name;
-        self.queue_ids.iter().try_fold(log_end, |earliest, &queue_id| {
-            let offset = queues.offset_at_time(topic, queue_id, subscribed_ms, Boundary::Lower)?;
-            let first = queues.reader(topic, queue_id).unit_at(offset)?;
-            Ok(first.map_or(earliest, |unit| earliest.min(unit.physical_offset)))
-        })
+    fn newcomer<'a>(&'a self, group: &'a str) -> Newcomer<'a> {
+        Newcomer { group, topic: &self.topic.name, subscribed_ms: self.subscribed_ms }
     }
 
     /// May block on the disk.
@@ -202,7 +200,7 @@ impl Beginning {
         if !self.is_added && self.queue_ids.iter().all(|id| queues.is_young(topic, *id)) {
             return Ok(Vec::new());
         }
-        let newcomer = Newcomer { group, topic, subscribed_ms: self.subscribed_ms };
+        let newcomer = self.newcomer(group);
         let start = |&queue_id: &u32| {
             let offset = match self.gets_last_message {
                 true => queues.start_of_pop(newcomer, queue_id)?,

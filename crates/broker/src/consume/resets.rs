@@ -273,7 +273,9 @@ impl OffsetResetter {
         let mut offset = self.target_offset(topic, *queue_id, target)?;
         let first = self.queues.offset_bounds(topic, *queue_id).0;
         if is_rewind {
-            offset = offset.min(self.cursor(queue).unwrap_or(0).max(first));
+            let place =
+                self.cursor(queue).or_else(|| self.queues.start_of_subscriber(group, topic, *queue_id));
+            offset = offset.min(place.unwrap_or(0).max(first));
         }
         let keeps_leases = is_rewind || matches!(target, OffsetTarget::Time(_));
         let Some(leases) = self.replica.state().pops.get(group, topic, *queue_id).filter(|_| keeps_leases)
@@ -468,7 +470,7 @@ impl OffsetResetter {
         let find = move |_: &Replica| {
             topics.iter().flat_map(|topic| queues.unstored_starts(&group, topic)).collect()
         };
-        Ok(self.replica.read(find).await?)
+        self.replica.read(find).await
     }
 
     /// Returns a group's messages in flight that no offset reaches any more, because only a parcel has them.

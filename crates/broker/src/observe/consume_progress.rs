@@ -101,11 +101,7 @@ impl<C: Connection> ConsumeProgress<C> {
     /// Returns a group's unconsumed messages in a queue. May block on the disk.
     pub fn backlog(&self, group: &str, topic: &str, queue_id: u32) -> Backlog {
         let committed = self.offsets.get(group, topic, queue_id);
-        // Any other consumer without an offset may want the whole queue.
-        let start = || {
-            let is_known = self.replica.state().awaited_readers.has_subscriber(group, topic);
-            is_known.then(|| self.queues.start_of_absent(group, topic, queue_id))?
-        };
+        let start = || self.queues.start_of_subscriber(group, topic, queue_id);
         let mut backlog = Backlog::new(&self.replica, group, topic, queue_id, committed.or_else(start));
         backlog.committed = committed;
         backlog

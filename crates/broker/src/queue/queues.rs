@@ -24,7 +24,7 @@ impl QueueLookup {
         Self { replica, memory_bytes }
     }
 
-    pub(crate) fn store(&self) -> &Store {
+    pub(super) fn store(&self) -> &Store {
         self.replica.store()
     }
 

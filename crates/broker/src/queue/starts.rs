@@ -47,10 +47,11 @@ pub(crate) fn owed_since(
         return Some(0);
     }
     let awaited = state.awaited_readers.find(ReaderKey { group, topic, broadcaster: None });
-    let first_seen_ms = awaited.as_ref().and_then(|known| known.arrived_ms).or(subscribed_ms);
-    let is_recent = |restored_ms: i64| {
-        first_seen_ms.unwrap_or_else(|| replica.group().clock().now_ms()) - restored_ms < RETURN_MS
-    };
+    // Of any other group, only the client knows whether it wants the very end, as after a `seekToEnd`.
+    let reported_ms = || awaited.as_ref().map(|_| replica.group().clock().now_ms());
+    let first_seen_ms =
+        awaited.as_ref().and_then(|known| known.arrived_ms).or(subscribed_ms).or_else(reported_ms);
+    let is_recent = |restored_ms: i64| first_seen_ms.is_some_and(|seen_ms| seen_ms - restored_ms < RETURN_MS);
     let restored_end = deletions.restores().pop().filter(|_| replica.restored_ms().is_some_and(is_recent));
     awaited.map(|known| known.since).into_iter().chain(restored_end).min()
 }
@@ -173,9 +174,34 @@ impl QueueLookup {
     }
 
     /// Like [`Self::start_of`], for a consumer group whose members need not be running. A queue that cannot be read is owed whole.
-    pub(crate) fn start_of_absent(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+    fn start_of_absent(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
         let start = optional(|| self.start_of(Newcomer { group, topic, subscribed_ms: None }, queue_id));
         start.map_or(Some(0), |start| start.map(Start::offset))
+    }
+
+    /// Returns the start of a consumer group that is awaited because of its heartbeat. Any other group without an offset may want
+    /// the whole queue. May block on the disk.
+    pub(crate) fn start_of_subscriber(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
+        let is_subscriber = self.replica.state().awaited_readers.has_subscriber(group, topic);
+        is_subscriber.then(|| self.start_of_absent(group, topic, queue_id))?
+    }
+
+    /// Returns true if a consumer group is owed messages of a topic whether it has offsets or not.
+    pub fn owes_start(&self, group: &str, topic: &str) -> bool {
+        owed_since(&self.replica, Newcomer { group, topic, subscribed_ms: None }).is_some()
+    }
+
+    /// Returns the physical offset of the first message that a new subscriber is owed in some queues, or else the end of the log.
+    /// May block on the disk.
+    pub(crate) fn position_of(&self, newcomer: Newcomer<'_>, queue_ids: &[u32]) -> Result<u64, Error> {
+        let latest =
+            owed_since(&self.replica, newcomer).unwrap_or_else(|| self.store().dispatched_physical_offset());
+        let Newcomer { topic, subscribed_ms: Some(subscribed_ms), .. } = newcomer else { return Ok(latest) };
+        queue_ids.iter().try_fold(latest, |earliest, &queue_id| {
+            let offset = self.offset_at_time(topic, queue_id, subscribed_ms, Boundary::Lower)?;
+            let first = self.reader(topic, queue_id).unit_at(offset)?;
+            Ok(first.map_or(earliest, |unit| earliest.min(unit.physical_offset)))
+        })
     }
 
     /// Returns a consumer group's start in each queue of a topic in which it has no offset. May block on the disk.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use raftmq_api::text::counted;
 use raftmq_api::tr;
 use raftmq_api::{DeleteOffsets, DiscardDeferred, Drain, Lane, Problem, ProblemKind, Subscription};
-use raftmq_broker::state::{ReaderKey, SubscriptionGroup};
+use raftmq_broker::state::SubscriptionGroup;
 
 use super::local::{LocalMember, problem_of};
 
@@ -51,8 +51,7 @@ impl LocalMember {
         self.leadership()?;
         self.existing_group(&old.group)?;
         let topic = self.existing_topic_or_light_queue(&old.topic)?;
-        let reader = ReaderKey { group: &old.group, topic: &old.topic, broadcaster: None };
-        let has_start = self.state().awaited_readers.find(reader).is_some();
+        let has_start = self.broker().queues().owes_start(&old.group, &old.topic);
         if !has_start && !self.broker().consume_progress().committed_topics(&old.group).contains(&old.topic) {
             return Err(ProblemKind::NotFound.with(format!(
                 "there are no offsets to delete, because {} has no offsets in {}",
