@@ -533,9 +533,10 @@ fn copies_and_pull_consumers_get_the_start_in_a_recreated_topic() {
         "pod",
         "CLUSTERING",
     );
-    for group in ["joined", "silent"] {
+    // A group that has not subscribed again may have dropped the topic.
+    for (group, bodies) in [("joined", &["owed"][..]), ("silent", &[])] {
         cluster.succeed(1, &format!("offset copy {group} {group}-copy --yes"));
-        assert_eq!(Client::of_b(&cluster).read_as_new_member(&format!("{group}-copy")), ["owed"], "{group}");
+        assert_eq!(Client::of_b(&cluster).read_as_new_member(&format!("{group}-copy")), bodies, "{group}");
     }
     assert_eq!(Client::of_b(&cluster).read_as_new_puller("lite"), ["owed"]);
     cluster.succeed(1, "group delete deleted --yes");
@@ -548,7 +549,7 @@ fn copies_and_pull_consumers_get_the_start_in_a_recreated_topic() {
 #[test]
 fn shrink_waits_for_a_group_that_has_only_subscribed_to_a_recreated_topic() {
     let cluster = with_two_groups();
-    let mut client = recreate_topic(&cluster, &["joined", "pulling"]);
+    let mut client = recreate_topic(&cluster, &["joined", "pulling", "filtering"]);
     cluster.succeed(1, "topic resize Sales --queues 2 --yes");
     let fields = "a=shop b=Sales c=TBW102 d=1 e=1 f=0 g=1000 h=0";
     assert_eq!(client.call(request::SEND_MESSAGE_V2, fields, "last").code, 0);
@@ -559,6 +560,12 @@ fn shrink_waits_for_a_group_that_has_only_subscribed_to_a_recreated_topic() {
         "pod",
         "*",
     );
+    // This consumer passes the queue without a commit.
+    let mut filtering = Client::of_b(&cluster);
+    filtering.join_with_filter("filtering", "pod", "CLUSTERING", "other");
+    for offset in [0, 1] {
+        filtering.pull("filtering", offset, "queueId=1 sysFlag=20 subscription=other");
+    }
 
     let plan = cluster.succeed(1, "topic resize Sales --queues 1 --yes --detach");
     assert!(plan.contains("removal waits") && !plan.contains("No consumer group"), "{plan}");

@@ -16,7 +16,7 @@
 //! | [`owed`] | the backlog and the retries of each consumer group |
 //! | `broadcasters` | the record of broadcasting consumers, which outlasts their connections |
 //! | `reader_list` | the readers that are reported to other broker groups |
-//! | `owed_starts` | the starts that are copied and deleted with a consumer group's offsets |
+//! | `former_starts` | what a consumer group forgets with its offsets |
 //! | `start_marks` | the consumers that have begun a queue after its deletion |
 
 pub(crate) mod broadcasters;
@@ -24,12 +24,12 @@ pub mod deploy;
 pub(crate) mod deploy_task;
 pub(crate) mod filter_cache;
 pub(crate) mod filter_history;
+pub(crate) mod former_starts;
 pub mod interventions;
 pub mod lite;
 pub mod offsets;
 pub mod old_offsets;
 pub mod owed;
-pub(crate) mod owed_starts;
 pub mod pop;
 pub mod pull;
 pub(crate) mod reader_list;

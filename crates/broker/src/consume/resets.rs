@@ -13,11 +13,11 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
+use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
 use crate::consume::offsets::{PendingOffsets, split_resets};
 use crate::consume::owed::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, topics_of};
-use crate::consume::owed_starts::{forget_starts, topics_with_start};
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
 use crate::consume::rewinds::{Rewinds, load_barriers};
@@ -408,8 +408,9 @@ impl OffsetResetter {
         self.offsets.flush(&self.replica).await;
         let state = self.replica.state();
         let is_copied = |topic: &str| !is_retry_queue(topic) && is_selected(topic);
-        let topics = topics_with_start(state, source).into_iter().filter(|topic| is_copied(topic)).collect();
-        let mut commits = Box::pin(self.unstored_starts(source, topics)).await?;
+        let mut awaited = state.awaited_readers.topics_of(source);
+        awaited.retain(|topic| is_copied(topic));
+        let mut commits = Box::pin(self.unstored_starts(source, awaited)).await?;
         // The offsets are read first, so a message that becomes a retry meanwhile is copied in at least one of its places.
         let lock = leadership.lock_copies().await;
         commits.retain(|start| state.offsets.get(source, &start.topic, start.queue_id).is_none());

@@ -9,9 +9,9 @@ use raftmq_message::topic::{is_system_topic, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use crate::clients::SubscriptionLookup;
+use crate::consume::former_starts::forget_starts;
 use crate::consume::offsets::{PendingOffsets, split_into_batches};
 use crate::consume::owed::{Retries, topics_of};
-use crate::consume::owed_starts::forget_starts;
 use crate::counters::traffic::Traffic;
 use crate::error::{Error, LimitReached, MetadataError, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};

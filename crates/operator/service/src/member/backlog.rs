@@ -61,7 +61,9 @@ impl LocalMember {
         let readers = all.iter().map(|known| known.key()).filter(|key| key.broadcaster.is_none());
         let mut starts = readers.flat_map(|key| queues.unstored_starts(key.group, key.topic));
         starts.find(|start| {
-            is_selected(start) && start.offset < queues.offset_bounds(&start.topic, start.queue_id).1
+            is_selected(start)
+                && start.offset < queues.offset_bounds(&start.topic, start.queue_id).1
+                && self.is_behind(&start.group, &start.topic, start.queue_id)
         })
     }
 

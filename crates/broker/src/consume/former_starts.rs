@@ -1,4 +1,4 @@
-//! The starts that a consumer group is owed without having offsets. They are copied and deleted together with its offsets.
+//! Lets a consumer group whose offsets are deleted start like a new one.
 
 use std::collections::BTreeSet;
 
@@ -9,17 +9,7 @@ use crate::error::Error;
 use crate::leader::Leadership;
 use crate::state::{AwaitedReader, NamedCommand, ReaderKey, State};
 
-/// Returns the topics in which a consumer group is awaited, and those that it was reading at their deletion.
-pub(crate) fn topics_with_start(state: &State, group: &str) -> BTreeSet<String> {
-    state
-        .awaited_readers
-        .topics_of(group)
-        .into_iter()
-        .chain(state.removals.recent.topics_owed_to(group))
-        .collect()
-}
-
-/// Lets a consumer group start like a new one, in one topic or in all. It has to precede the deletion of the offsets.
+/// Forgets the group's reasons for an earlier start in one topic, or in all. It has to precede the deletion of the offsets.
 pub(crate) async fn forget_starts(
     state: &State,
     leadership: &Leadership,
@@ -34,7 +24,8 @@ pub(crate) async fn forget_starts(
             .of_group(group)
             .into_iter()
             .map(|commit| commit.topic)
-            .chain(topics_with_start(state, group))
+            .chain(state.awaited_readers.topics_of(group))
+            .chain(state.removals.recent.topics_owed_to(group))
             .collect(),
     };
     topics.iter().for_each(|topic| state.removals.recent.forget_start(group, topic));
