@@ -45,7 +45,8 @@ class CppDriver(Driver):
         if "delayLevel" in request:
             message.set_delay_time_level(request["delayLevel"])
         if "messageGroup" in request:
-            result = self.producer.send_orderly(message, request["shard"])
+            # The client's own retries would go to other queues.
+            result = self.producer.send_orderly(message, request["shard"], retry_times=0)
         else:
             result = self.producer.send_sync(message)
         if result.status != rocketmq.SendStatus.OK:
