@@ -765,14 +765,20 @@ fn commands_escape_the_text_of_clients() {
 #[test]
 fn permission_for_a_retry_topic_neither_locks_its_group_out_nor_lifts_its_denial() {
     let node = SecureNode::start("--segment-size 1MiB --tls permissive");
-    node.manage("user add ann --allow Group:own=Sub --deny Group:other=Sub");
+    node.manage("user add ann --allow Group:own=Sub --deny Group:other=Sub --deny Group:pay*=Sub");
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let admin = node.connect(PortKind::Client, node.folder.token()).await;
-        for (group, action, is_stored) in
-            [("own", "Pub", false), ("other", "Sub", false), ("own", "Sub", true), ("new", "Sub", true)]
-        {
+        for (group, action, sources, is_stored) in [
+            ("own", "Pub", "", false),
+            ("other", "Sub", "", false),
+            ("payroll", "Sub", "", false),
+            ("payroll*", "Sub", "", false),
+            ("own", "Sub", "", true),
+            ("new", "Sub", r#""127.0.0.2""#, true),
+            ("new", "Sub", "", false),
+        ] {
             let entry = format!(
-                r#"{{"resource": "Topic:%RETRY%{group}", "actions": ["{action}"], "decision": "Allow"}}"#
+                r#"{{"resource": "Topic:%RETRY%{group}", "actions": ["{action}"], "sourceIps": [{sources}], "decision": "Allow"}}"#
             );
             let create = command(request::AUTH_CREATE_ACL, "subject=User:ann")
                 .with_body(format!(r#"{{"policies": [{{"entries": [{entry}]}}]}}"#));
@@ -782,4 +788,8 @@ fn permission_for_a_retry_topic_neither_locks_its_group_out_nor_lifts_its_denial
     let change =
         format!("user set ann --allow Topic:%RETRY%own=Pub --addr {}", node.address(PortKind::Admin));
     node.folder.expect(&change, 2, "name Group:own instead");
+    let rules = "--deny Group:pay*=Sub --allow Topic:%RETRY%payroll=Sub";
+    let creation = format!("user add bob {rules} --addr {}", node.address(PortKind::Admin));
+    node.folder.expect(&creation, 2, "name Group:payroll instead");
+    node.manage(&format!("user add bob {rules} --allow Group:payroll=Sub"));
 }

@@ -123,6 +123,11 @@ impl ResourcePattern {
         self.kind == Some(ResourceKind::Topic)
     }
 
+    /// Returns true if `text` begins with a retry topic, which [`Self::parse`] takes for its consumer group.
+    pub fn is_retry_topic(text: &str) -> bool {
+        text.split_once(':').is_some_and(|(_, name)| group_of_retry_topic(name).is_some())
+    }
+
     /// # Errors
     /// The text is not a pattern. The error gives examples.
     pub fn parse(text: &str) -> Result<Self, String> {
@@ -247,26 +252,39 @@ impl Rules {
         self.0.retain(|rule| !is_removed(rule));
     }
 
-    /// Checks the change to the rules `after` by a permission whose resource was written as `text`.
+    /// Checks a permission whose resource is written as the retry topic `text`. These rules are the result of a change without
+    /// such permissions, and `after` is the result with them.
     ///
     /// # Errors
-    /// The text names a retry topic, and the change would lock its consumer group out or lift that group's denial.
+    /// The permission would replace its consumer group's rule for `Sub`, or come before a denial of it.
     pub fn check_permission_by_retry_topic(&self, after: &Self, text: &str) -> Result<(), String> {
-        if text.split_once(':').and_then(|(_, name)| group_of_retry_topic(name)).is_none() {
-            return Ok(());
-        }
         let group = ResourcePattern::parse(text)?;
-        let has_rule = |rules: &Self, allows: bool| {
-            let mut of_group = rules.0.iter().filter(|rule| rule.resource == group);
-            of_group.any(|rule| rule.allows == allows && rule.actions.contains(Action::Sub))
+        let limits = |rules: &Self| -> Vec<Rule> {
+            let own = rules.for_consuming_as(&group).filter(|rule| rule.resource == group);
+            own.map(|rule| Rule { actions: Actions::ALL, ..rule.clone() }).collect()
         };
-        if [true, false].into_iter().any(|allows| has_rule(self, allows) && !has_rule(after, allows)) {
+        let old = limits(self);
+        let new = limits(after);
+        let is_same = old.iter().all(|rule| new.contains(rule)) && new.iter().all(|rule| old.contains(rule));
+        // A permission for some addresses leaves a weaker denial in force for the others.
+        let is_denied = self
+            .for_consuming_as(&group)
+            .filter(|rule| !rule.allows || rule.sources.is_empty())
+            .max_by_key(|rule| rule.precedence())
+            .is_some_and(|rule| !rule.allows && !rule.is_default);
+        if !is_same && (is_denied || !old.is_empty()) {
             return Err(format!(
-                "{text} stands for {group}, so this rule would replace the one that decides whether the user may \
+                "{text} stands for {group}, so this rule would override the one that decides whether the user may \
                  consume as that group: leave it out, or name {group} instead"
             ));
         }
         Ok(())
+    }
+
+    fn for_consuming_as(&self, group: &ResourcePattern) -> impl Iterator<Item = &Rule> {
+        let resource = Resource { kind: ResourceKind::Group, name: &group.name };
+        let covering = self.matching(resource).filter(|rule| rule.resource.is_prefix || !group.is_prefix);
+        covering.filter(|rule| rule.actions.contains(Action::Sub))
     }
 
     /// Returns true if a rule lets a caller at `source` subscribe to some topic.
@@ -298,17 +316,19 @@ impl Rules {
 
     /// Returns the rule that decides about any of the actions on a resource.
     fn deciding(&self, resource: Resource<'_>, actions: Actions, source: IpAddr) -> Option<&Rule> {
+        let applying = self.matching(resource).filter(|rule| rule.applies_to(actions, source));
+        applying.max_by_key(|rule| rule.precedence())
+    }
+
+    fn matching(&self, resource: Resource<'_>) -> impl Iterator<Item = &Rule> {
         let (literals, prefixes) = self.0.split_at(self.0.partition_point(|rule| !rule.resource.is_prefix));
         let wanted = (Some(resource.kind), resource.name);
-        let order = |rule: &Rule| (rule.resource.kind, rule.resource.name.as_str()).cmp(&wanted);
+        let order = move |rule: &Rule| (rule.resource.kind, rule.resource.name.as_str()).cmp(&wanted);
         let literals = &literals[literals.partition_point(|rule| order(rule).is_lt())..];
-        let has_prefix = |rule: &&Rule| {
+        let has_prefix = move |rule: &&Rule| {
             rule.resource.kind.is_none_or(|kind| kind == resource.kind)
                 && resource.name.starts_with(&rule.resource.name)
         };
-        let for_resource =
-            literals.iter().take_while(|rule| order(rule).is_eq()).chain(prefixes.iter().filter(has_prefix));
-        let matching = for_resource.filter(|rule| rule.applies_to(actions, source));
-        matching.max_by_key(|rule| rule.precedence())
+        literals.iter().take_while(move |rule| order(rule).is_eq()).chain(prefixes.iter().filter(has_prefix))
     }
 }

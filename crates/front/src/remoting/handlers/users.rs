@@ -118,39 +118,35 @@ pub(crate) async fn put_acl(context: &GroupContext, command: &Command) -> Handle
     let info: AclInfo =
         fastjson::parse(&command.body).map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
     let mut rules = Vec::new();
-    let mut allowed = Vec::new();
+    let mut retry_topics = Vec::new();
+    let mut other_rules = Vec::new();
     for policy in &info.policies {
         let is_default = parse_word(POLICY_TYPES, &policy.policy_type)?.unwrap_or(false);
         for entry in &policy.entries {
             let allows = parse_word(DECISIONS, &entry.decision)?
                 .ok_or_else(|| Refusal::invalid_parameter("each policy entry needs the field `decision`"))?;
-            allowed.extend(allows.then_some(entry.resource.as_str()));
-            rules.push(Rule {
-                is_default,
-                allows,
-                ..parse_entry(entry).map_err(Refusal::invalid_parameter)?
-            });
+            let rule = Rule { is_default, allows, ..parse_entry(entry).map_err(Refusal::invalid_parameter)? };
+            match allows && ResourcePattern::is_retry_topic(&entry.resource) {
+                true => retry_topics.push(entry.resource.as_str()),
+                false => other_rules.push(rule.clone()),
+            }
+            rules.push(rule);
         }
     }
     if rules.is_empty() {
         return Err(Refusal::invalid_parameter("the body has no policy entry"));
     }
-    let is_update = command.code == request::AUTH_UPDATE_ACL;
-    let parts = if is_update { UserPart::replacing(rules) } else { UserPart::adding(rules) };
-    change_rules(context, &name, parts, &allowed).await
-}
-
-/// `allowed` has the resources of the new permissions, as the tool has written them.
-async fn change_rules(
-    context: &GroupContext,
-    name: &str,
-    parts: Vec<UserPart>,
-    allowed: &[&str],
-) -> HandlerResult {
+    let parts_of =
+        if command.code == request::AUTH_UPDATE_ACL { UserPart::replacing } else { UserPart::adding };
+    let parts = parts_of(rules);
+    let other_parts = parts_of(other_rules);
     let edit = |editor: &Editor<'_>| {
-        let old = editor.existing(name)?;
-        let user = old.clone().with_parts(&parts);
-        allowed.iter().try_for_each(|text| old.rules.check_permission_by_retry_topic(&user.rules, text))?;
+        let old = editor.existing(&name)?;
+        let user = old.with_parts(&parts);
+        let without = old.with_parts(&other_parts).rules;
+        retry_topics
+            .iter()
+            .try_for_each(|text| without.check_permission_by_retry_topic(&user.rules, text))?;
         Ok(vec![editor.put(user)?])
     };
     context.change_named_fields([].into(), parts.clone(), edit).await?;
@@ -178,7 +174,10 @@ pub(crate) async fn delete_acl(context: &GroupContext, command: &Command) -> Han
         is_default,
         rules: Vec::new(),
     });
-    change_rules(context, &name, vec![part], &[]).await
+    let parts = vec![part];
+    let edit = |editor: &Editor<'_>| Ok(vec![editor.put(editor.existing(&name)?.with_parts(&parts))?]);
+    context.change_named_fields([].into(), parts.clone(), edit).await?;
+    Reply::empty()
 }
 
 /// Returns the entries of a user whose resources contain `filter`, if it has any.

@@ -296,12 +296,13 @@ fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
     } else {
         Some(Arc::new(editor.existing(name)?))
     };
-    let mut user = editor.updated_or_new(name, update)?.with_parts(&rule_parts(put)?);
-    if let Some(old) = &old {
-        let allowed = put.allow.iter().filter_map(|text| Some(text.split_once('=')?.0));
-        for resource in allowed.filter(|resource| put.revoke.iter().all(|revoked| revoked != resource)) {
-            old.rules.check_permission_by_retry_topic(&user.rules, resource)?;
-        }
+    let updated = editor.updated_or_new(name, update)?;
+    let mut user = updated.with_parts(&rule_parts(put)?);
+    let (by_retry_topic, allow): (Vec<_>, _) =
+        put.allow.iter().cloned().partition(|text| ResourcePattern::is_retry_topic(text));
+    let without = updated.with_parts(&rule_parts(&PutUser { allow, ..put.clone() })?);
+    for (resource, _) in by_retry_topic.iter().filter_map(|text| text.split_once('=')) {
+        without.rules.check_permission_by_retry_topic(&user.rules, resource)?;
     }
     user.limits.requests_per_second = put.requests_per_second.unwrap_or(user.limits.requests_per_second);
     user.limits.bytes_per_second = put.bytes_per_second.unwrap_or(user.limits.bytes_per_second);
