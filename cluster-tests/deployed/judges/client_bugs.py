@@ -54,6 +54,12 @@ CLIENT_BUGS = (
         "Upgrade the client, or retry inside the listener and never fail a message.",
     ),
     ClientBug(
+        "C++, as in the Python package `rocketmq`",
+        "the one in 0.4.4",
+        "`send_orderly` repeats a failed attempt in another queue, so a failover can break the order.",
+        "Pass `retry_times=0`, and repeat a failed send yourself.",
+    ),
+    ClientBug(
         "C++ and Go, with remoting",
         "1.x and 2.1.2",
         "The clients have no TLS, so a cluster from `raftmq init --secure` refuses them.",
