@@ -206,6 +206,55 @@ async fn send_to_read_only_queues_goes_to_another_broker_group() {
     wait_until("the message", || queue_lengths(&cluster, "Orders") == [1, 0]);
 }
 
+/// Returns whether a push consumer is told to keep the order, and its number of attempts.
+async fn consumer_settings(endpoint: SocketAddr, group: &str, topics: &[&str]) -> (bool, i32) {
+    let entry = |topic: &&str| pb::SubscriptionEntry { topic: named(topic), expression: None };
+    let subscriptions = topics.iter().map(entry).collect();
+    let subscription = pb::Subscription { group: named(group), subscriptions, ..Default::default() };
+    let settings = pb::Settings {
+        client_type: Some(pb::ClientType::PushConsumer.into()),
+        pub_sub: Some(pb::settings::PubSub::Subscription(subscription)),
+        ..Default::default()
+    };
+    let first = pb::TelemetryCommand { status: None, command: Some(Telemetry::Settings(settings)) };
+    let input = stream::iter([first.encode_to_vec().into()]).chain(stream::pending());
+    let client = connect(endpoint).await;
+    let mut commands = client.open(Method::Telemetry, input).await.unwrap();
+    let answer = tokio::time::timeout(TIMEOUT, commands.next()).await.unwrap().unwrap().unwrap();
+    match pb::TelemetryCommand::decode(answer).unwrap().command {
+        Some(Telemetry::Settings(pb::Settings {
+            pub_sub: Some(pb::settings::PubSub::Subscription(subscription)),
+            backoff_policy: Some(policy),
+            ..
+        })) => (subscription.fifo(), policy.max_attempts),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_gets_the_settings_of_the_broker_group_that_has_its_topic() {
+    let mut cluster = with_two_groups(Cluster::new());
+    for command in [
+        "topic create Local --queues 1 --broker broker-a",
+        "topic create Orders --queues 1 --broker broker-b",
+        "topic create Parcels --queues 1 --type fifo --broker broker-b",
+        "group create billing --max-retries 2 --broker broker-b",
+    ] {
+        cluster.succeed(1, command);
+    }
+    let endpoint = cluster.client_address(1, 10_911);
+    for topic in ["Local", "Orders", "Parcels"] {
+        route(&connect(endpoint).await, topic, 1).await;
+    }
+    assert_eq!(consumer_settings(endpoint, "billing", &["Orders"]).await, (false, 3));
+    assert_eq!(consumer_settings(endpoint, "shipping", &["Parcels"]).await, (true, 17));
+    assert_eq!(consumer_settings(endpoint, "mixed", &["Local", "Parcels"]).await, (true, 17));
+
+    cluster.kill(4);
+    assert_eq!(consumer_settings(endpoint, "late", &["Parcels"]).await, (true, 17));
+    assert_eq!(consumer_settings(endpoint, "local", &["Local"]).await, (false, 17));
+}
+
 #[test]
 fn change_of_queues_waits_for_every_name_server() {
     let mut cluster = with_two_groups(Cluster::new());

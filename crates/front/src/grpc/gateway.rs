@@ -96,8 +96,10 @@ impl Gateway {
                 None => trip.other_holders().await.into_iter().next(),
             },
         };
-        let broker =
-            broker.as_ref().filter(|broker| trip.can_use(broker)).unwrap_or(&context.config.broker_name);
+        let broker = broker
+            .as_ref()
+            .filter(|broker| self.legs.can_use(&context, broker))
+            .unwrap_or(&context.config.broker_name);
         if matches!(received.request, Request::ReceiveMessage(_) | Request::SyncLiteSubscription(_)) {
             self.legs.join(trip.call, broker);
         }
@@ -131,12 +133,6 @@ impl Trip<'_> {
         &self.call.context.config.broker_name
     }
 
-    fn can_use(&self, broker: &str) -> bool {
-        let context = &self.call.context;
-        self.gateway.legs.local_groups.get(broker).is_some()
-            || context.reaches(broker) && !context.is_retired(broker)
-    }
-
     async fn execute_at(&self, broker: &str, patience: Patience) -> CallResult {
         let legs = &self.gateway.legs;
         if broker == self.entry() {
@@ -146,21 +142,8 @@ impl Trip<'_> {
         }
     }
 
-    /// Returns the broker groups with the call's topic, those of this node first.
     async fn holders(&self) -> Vec<String> {
-        let context = &self.call.context;
-        let topic = self.received.request.topic();
-        let local =
-            self.gateway.legs.local_groups.running().into_iter().filter(|own| own.state.topics.has(topic));
-        let mut names: Vec<_> = local.map(|own| own.config.broker_name.clone()).collect();
-        if context.has_neighbours() && validate_topic(topic).is_ok() {
-            for listed in &context.route_of(topic).await.queue_datas {
-                if !names.contains(&listed.broker_name) && self.can_use(&listed.broker_name) {
-                    names.push(listed.broker_name.clone());
-                }
-            }
-        }
-        names
+        self.gateway.legs.holders(&self.call.context, self.received.request.topic()).await
     }
 
     /// Like [`Self::holders`], but returns none if the entry has the topic.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftmq_message::topic::validate_topic;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -13,6 +14,7 @@ use super::execution::Received;
 use super::failure::Failure;
 use super::leg::Leg;
 use super::methods::{Traffic, spec_of};
+use crate::group::group_context::GroupContext;
 use crate::group::neighbours::LocalGroups;
 use crate::group::process_context::ProcessContext;
 use crate::network::grpc_connection::{ConnectionState, GrpcConnection};
@@ -56,6 +58,24 @@ impl Legs {
         if broker != call.context.config.broker_name {
             self.joined.send_if_modified(|all| !all.contains(broker) && all.insert(broker.to_owned()));
         }
+    }
+
+    pub(super) fn can_use(&self, entry: &GroupContext, broker: &str) -> bool {
+        self.local_groups.get(broker).is_some() || entry.reaches(broker) && !entry.is_retired(broker)
+    }
+
+    /// Returns the broker groups with a topic, those of this node first.
+    pub(super) async fn holders(&self, entry: &GroupContext, topic: &str) -> Vec<String> {
+        let local = self.local_groups.running().into_iter().filter(|own| own.state.topics.has(topic));
+        let mut names: Vec<_> = local.map(|own| own.config.broker_name.clone()).collect();
+        if entry.has_neighbours() && validate_topic(topic).is_ok() {
+            for listed in &entry.route_of(topic).await.queue_datas {
+                if !names.contains(&listed.broker_name) && self.can_use(entry, &listed.broker_name) {
+                    names.push(listed.broker_name.clone());
+                }
+            }
+        }
+        names
     }
 
     pub(super) async fn to(&self, broker: &str) -> Option<Arc<Leg>> {

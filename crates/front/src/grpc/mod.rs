@@ -18,6 +18,7 @@
 //! | `call`, `failure` | a call while it is executed, and the status with which it fails |
 //! | `clients` | registration of clients on all members |
 //! | `telemetry`, `shared_telemetry` | the stream over which a client gets its settings and commands |
+//! | `consumer_settings` | the settings of a consumer whose topics are on other broker groups |
 //! | `retry_policies` | the delays between a client's attempts |
 //! | `routes`, `endpoints` | routes and assignments, and the addresses in them |
 //! | `queue_choice` | the broker group and the queue of a send |
@@ -32,6 +33,7 @@ mod authorization;
 mod call;
 pub(crate) mod clients;
 pub(crate) mod connection;
+mod consumer_settings;
 mod endpoints;
 mod execution;
 mod failure;

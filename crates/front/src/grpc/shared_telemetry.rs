@@ -7,15 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use raftmq_grpc::ProtoMessage;
-use raftmq_grpc::pb::TelemetryCommand;
 use raftmq_grpc::pb::telemetry_command::Command;
+use raftmq_grpc::pb::{Settings, Status, TelemetryCommand};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use super::authorization::Caller;
 use super::call::Call;
+use super::consumer_settings::{Answers, SettingsChoice};
 use super::leg::Leg;
 use super::legs::Legs;
 use super::telemetry::{self, Commands};
@@ -32,26 +33,37 @@ struct Sharing {
     legs: Arc<Legs>,
     call: Call,
     settings: watch::Receiver<Option<Bytes>>,
+    answers: watch::Sender<Answers>,
     results: broadcast::Sender<Bytes>,
     output: mpsc::Sender<Bytes>,
 }
 
-fn has_settings(command: &Bytes) -> bool {
-    matches!(
-        TelemetryCommand::decode(command.clone()),
-        Ok(TelemetryCommand { command: Some(Command::Settings(_)), .. })
-    )
+fn settings_in(command: &Bytes) -> Option<Settings> {
+    match TelemetryCommand::decode(command.clone()).ok()?.command? {
+        Command::Settings(settings) => Some(settings),
+        _ => None,
+    }
 }
 
-/// Only the connection's own broker group answers the settings, and its stream decides when the client's stream ends.
+/// Returns a command of the connection's own broker group as the client gets it.
+async fn with_chosen_settings(choice: SettingsChoice, command: Bytes) -> Bytes {
+    let Some(own) = settings_in(&command) else { return command };
+    let chosen = Command::Settings(Box::pin(choice.choose(own)).await);
+    TelemetryCommand { status: Some(Status::ok()), command: Some(chosen) }.encode_to_vec().into()
+}
+
+/// The client gets one answer to its settings. The stream of the connection's own broker group decides when the client's stream ends.
 pub(super) fn start(legs: Arc<Legs>, call: Call, caller: Caller, input: Commands) -> Commands {
     let settings = watch::Sender::new(None);
     let results = broadcast::Sender::new(RESULTS_MAX);
     let (output, mut commands) = mpsc::channel(1);
+    let answers = watch::Sender::new(Answers::new());
+    let choice = SettingsChoice { legs: legs.clone(), call: call.clone(), answers: answers.subscribe() };
     let mut sharing = Sharing {
         legs,
         call: call.clone(),
         settings: settings.subscribe(),
+        answers: answers.clone(),
         results: results.clone(),
         output,
     };
@@ -60,7 +72,8 @@ pub(super) fn start(legs: Arc<Legs>, call: Call, caller: Caller, input: Commands
     let account = call.outlet.account.clone();
     let input = input.inspect_ok(move |command| {
         let copy = guarded(Bytes::copy_from_slice(command), account.claim(Budget::Input, command.len()));
-        if has_settings(command) {
+        if settings_in(command).is_some() {
+            answers.send_replace(Answers::new());
             settings.send_replace(Some(copy));
         } else {
             // This fails if no other broker group listens.
@@ -68,7 +81,9 @@ pub(super) fn start(legs: Arc<Legs>, call: Call, caller: Caller, input: Commands
         }
     });
     let of_others = stream::poll_fn(move |cx| commands.poll_recv(cx)).map(Ok);
-    stream::select(telemetry::start(call, caller, input.boxed()), of_others).boxed()
+    let own = telemetry::start(call, caller, input.boxed())
+        .and_then(move |command| with_chosen_settings(choice.clone(), command).map(Ok));
+    stream::select(own, of_others).boxed()
 }
 
 impl Sharing {
@@ -103,7 +118,7 @@ impl Sharing {
                 tokio::select! {
                     biased;
                     () = leg.state.wait_for(ConnectionState::Ending) => {}
-                    _ = self.pass_commands(&leg) => {}
+                    _ = self.pass_commands(&broker, &leg) => {}
                 }
             }
             pause = if began.elapsed() > REOPEN_PAUSE_MAX {
@@ -117,12 +132,13 @@ impl Sharing {
     }
 
     /// Returns `None` when the stream has ended.
-    async fn pass_commands(&self, leg: &Leg) -> Option<()> {
+    async fn pass_commands(&self, broker: &str, leg: &Leg) -> Option<()> {
         let mut commands = leg.open_telemetry(&self.call, self.input()).await?;
         loop {
             let command = commands.next().await?.ok()?;
-            if !has_settings(&command) {
-                self.output.send(command).await.ok()?;
+            match settings_in(&command) {
+                Some(answer) => self.answers.send_modify(|all| all.extend([(broker.to_owned(), answer)])),
+                None => self.output.send(command).await.ok()?,
             }
         }
     }
