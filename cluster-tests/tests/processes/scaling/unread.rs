@@ -1,5 +1,7 @@
 //! Changes of the layout that meet messages which no consumer reads at that moment.
 
+use raftmq_cluster_tests::attack::receive_reply;
+
 use super::*;
 
 /// Returns a cluster in which the orderly group `billing` is owed a message in queue 1 of broker-b.
@@ -52,6 +54,28 @@ fn barrier_holds_a_copy_of_its_reader_and_outlasts_an_unreadable_topic() {
             "{group}"
         );
     }
+}
+
+#[test]
+fn only_a_new_copy_of_an_orderly_group_is_orderly() {
+    let cluster = with_backlog();
+    cluster.succeed(1, "group create existing");
+    for (source, copy, is_orderly) in
+        [("existing", "parallel", false), ("billing", "existing", false), ("billing", "new", true)]
+    {
+        cluster.succeed(1, &format!("offset copy {source} {copy} --yes"));
+        wait_until(copy, || cluster.run(1, &format!("group show {copy}")).0 == 0);
+        assert_eq!(cluster.json(1, &format!("group show {copy}"))["orderly"], is_orderly, "{copy}");
+    }
+    let fields = json!({ "srcGroup": "billing", "destGroup": "cloned", "offline": "true" });
+    wait_until("the copy of mqadmin", || {
+        let mut stream = TcpStream::connect(cluster.client_address(1, 10_911)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all(&encode_request(request::CLONE_GROUP_OFFSET, &fields, b"")).unwrap();
+        receive_reply(&mut stream, &mut Default::default()).unwrap().code == 0
+            && cluster.run(1, "group show cloned").0 == 0
+    });
+    assert_eq!(cluster.json(1, "group show cloned")["orderly"], true);
 }
 
 #[test]

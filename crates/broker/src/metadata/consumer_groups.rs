@@ -137,6 +137,29 @@ impl ConsumerGroupRegistry {
         name: &str,
         topics: &[String],
     ) -> Result<Arc<SubscriptionGroup>, Error> {
+        self.create_group_with(name, || self.automatic_settings(name, topics)).await
+    }
+
+    /// Returns true if a new consumer group has to be orderly when it gets the offsets of `source`. If this broker group only
+    /// awaits the source, its topics decide, as they will for the source itself.
+    pub fn is_copy_orderly(&self, source: &str) -> bool {
+        let state = self.replica.state();
+        let awaited = || self.automatic_settings(source, &state.awaited_readers.topics_of(source)).into();
+        state.groups.get(source).unwrap_or_else(awaited).consume_message_orderly
+    }
+
+    /// Like [`Self::create_group`], for a consumer group that gets the offsets of `source`.
+    pub async fn create_copy(&self, name: &str, source: &str) -> Result<Arc<SubscriptionGroup>, Error> {
+        let consume_message_orderly = self.is_copy_orderly(source);
+        let settings = || SubscriptionGroup { consume_message_orderly, ..SubscriptionGroup::new(name) };
+        self.create_group_with(name, settings).await
+    }
+
+    async fn create_group_with(
+        &self,
+        name: &str,
+        settings: impl FnOnce() -> SubscriptionGroup,
+    ) -> Result<Arc<SubscriptionGroup>, Error> {
         let state = self.replica.state();
         // The group is listed as unused, so its automatic deletion may already be in the log. The command that takes it off the
         // list comes later in the log. Once that command is applied, the lookup below therefore sees whether the group was
@@ -156,7 +179,7 @@ impl ConsumerGroupRegistry {
                 // A group with an invalid name cannot exist, so the client gets RocketMQ's error for a missing group.
                 check_group_name(name).map_err(|error| Error::InvalidGroup(Box::new(error)))?;
                 self.reset_inherited_retry_topic(name).await?;
-                let group = self.automatic_settings(name, topics);
+                let group = settings();
                 let groups = &self.replica.state().groups;
                 add_entry(
                     &self.replica,

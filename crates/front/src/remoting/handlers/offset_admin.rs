@@ -67,7 +67,7 @@ pub(crate) async fn clone_offsets(context: &GroupContext, command: &Command) -> 
     let destination = &header.destination;
     let check = context.broker.check_offset_copy(source, destination);
     let copy = check.map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
-    context.create_group(destination).await?;
+    context.change_topics(context.broker.consumer_groups().create_copy(destination, source)).await?;
     let subscribed: BTreeSet<_> = context.broker.clients().subscribed_topics(source).into_iter().collect();
     let requested_topic = header.topic.filter(|topic| !topic.is_empty()).map(|topic| topic.to_string());
     let is_offline = header.offline;

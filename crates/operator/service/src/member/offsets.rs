@@ -237,7 +237,8 @@ impl LocalMember {
         let group = reset.group.clone();
         let queue = reset.queue.map(u32::cast_signed);
         let is_rewind = reset.rewind_only;
-        let mut effect = self.on_thread(move |member| member.preview_reset(&reset)).await?;
+        let mut effect =
+            self.on_thread(move |member| member.preview_reset(&reset)).await?;
         let resets = self.broker().resets();
         let reached = match is_rewind {
             true => Box::pin(resets.rewind_group_offsets(&group, &topic, queue, target)).await,
@@ -257,8 +258,10 @@ impl LocalMember {
         copy.topic.as_deref().map(|topic| self.existing_topic_or_light_queue(topic)).transpose()?;
         let checked = self.broker().check_offset_copy(&copy.source, &copy.group).map_err(problem_of)?;
         if !self.state().groups.has(&copy.group) && !self.broker().replica().is_device_group(&copy.group) {
-            let creation = GroupChange::new(&copy.group);
-            self.broker().consumer_groups().change_group(&creation).await.map_err(problem_of)?;
+            let groups = self.broker().consumer_groups();
+            let consume_message_orderly = groups.is_copy_orderly(&copy.source).then_some(true);
+            let creation = GroupChange { consume_message_orderly, ..GroupChange::new(&copy.group) };
+            groups.change_group(&creation).await.map_err(problem_of)?;
         }
         let only = copy.topic.clone();
         let is_selected = move |topic: &str| only.as_deref().is_none_or(|only| only == topic);
