@@ -285,12 +285,20 @@ fn right_to_update_neither_creates_a_consumer_group_nor_reads_a_message() {
     };
     expect("offset copy billing audit", 0, "has the offsets");
     expect("offset copy billing fresh", 4, "would have to be created");
+    let clone_to = |destination: &str| {
+        let fields = [("srcGroup", "billing"), ("destGroup", destination), ("offline", "true")];
+        let request = Command::request(request::CLONE_GROUP_OFFSET, fields.into_iter().collect());
+        code_of_answer(cluster.address(1, PortKind::Client), token.trim(), request)
+    };
+    wait_until("the copy of mqadmin", || clone_to("audit") == Some(response::SUCCESS));
+    assert_eq!(clone_to("fresh"), Some(response::NO_PERMISSION));
     assert!(!cluster.manage(1, "group list").contains("fresh"));
     expect("message skip Orders broker-a/0/0 --group billing", 4, "Orders");
     expect("message resend Orders broker-a/0/0 --group billing", 4, "Orders");
 
     cluster.manage(1, "user set mover --allow Group:*=Create,Update --allow Topic:*=Get,Update");
     expect("offset copy billing fresh", 0, "has the offsets");
+    assert_eq!(clone_to("cloned"), Some(response::SUCCESS));
     expect("message skip Orders broker-a/0/0 --group billing", 3, "there is no topic");
     cluster.manage(1, "user set mover --allow Group:audit=All");
     expect("offset copy billing audit", 4, "billing");

@@ -133,18 +133,10 @@ impl Authorization<'_> {
                 let reader = groups.next().unwrap_or_default();
                 require(Need::group(&reader, actions))?;
                 groups.try_for_each(|group| require(Need::group(&group, actions)))?;
-                // The destination of a copy gets the retries of the source and of its lanes.
-                let reading = Actions::of(&[Action::Sub, Action::Get]);
                 if command.code == request::CLONE_GROUP_OFFSET
                     && let Some((source, destination)) = ext.get("srcGroup").zip(ext.get("destGroup"))
-                    && require(Need::group(&destination, reading)).is_ok()
                 {
-                    require(Need::group(&source, reading))?;
-                    state
-                        .groups
-                        .lanes_of(&source)
-                        .iter()
-                        .try_for_each(|lane| require(Need::group(&lane.name, reading)))?;
+                    require_copy(state, &source, &destination, &mut *require)?;
                 }
                 if resource == ProtectedResource::GroupAndTopic {
                     let lists = ["topic", "topicList"].map(|field| ext.get(field).unwrap_or_default());
@@ -274,6 +266,25 @@ fn require_group(
     require(Need::group(&group.group_name, actions))?;
     let bases = bases_of_change(&state.groups, &group.group_name, &group.attributes);
     bases.iter().map(|base| base_need(base)).chain(binding_need(&group.attributes)).try_for_each(require)
+}
+
+/// Calls `require` with each further right that a copy of offsets needs. The copy creates a missing destination, and gives it the
+/// retries of the source and of its lanes.
+fn require_copy(
+    state: &State,
+    source: &str,
+    destination: &str,
+    require: &mut dyn FnMut(Need<'_>) -> Result<(), Denial>,
+) -> Result<(), Denial> {
+    if !state.groups.has(destination) {
+        require(Need::group(destination, Actions::of(&[Action::Create])))?;
+    }
+    let reading = Actions::of(&[Action::Sub, Action::Get]);
+    if require(Need::group(destination, reading)).is_err() {
+        return Ok(());
+    }
+    require(Need::group(source, reading))?;
+    state.groups.lanes_of(source).iter().try_for_each(|lane| require(Need::group(&lane.name, reading)))
 }
 
 /// Calls `require` for each topic and group in a request's body, which is parsed as its handler parses it.
