@@ -1,5 +1,6 @@
 //! Tests of messages that consumers send back, and of their delayed retries and dead letters.
 
+use raftmq_broker::produce::send::RecordBuffer;
 use raftmq_broker::state::{GroupCommand, Groups, SubscriptionGroup, Topic, TopicCommand, Topics};
 use raftmq_remoting::header::SendBackHeader;
 
@@ -120,6 +121,25 @@ async fn message_sent_back_is_retried_and_then_dead_letter() {
     // With a delay level below 0, the message becomes a dead letter at once.
     client.call_ok(send_back(offset, -1)).await;
     assert_eq!(f.wait_for_records("%DLQ%G", 0, 2).await.view().reconsume_times(), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resent_dead_letter_names_the_topic_in_which_its_group_has_read_it() {
+    let f = Fixture::start().await;
+    let mut client = f.client().await;
+    let offset = f.send_compressed(&mut client).await;
+    client.call_ok(send_back(offset, -1)).await;
+    let dead = f.wait_for_records("%DLQ%G", 0, 1).await;
+    let broker = &f.broker.context.broker;
+    for (group, topic) in [(CONSUMER_GROUP, "T"), ("audit", "%DLQ%G")] {
+        broker.consumer_groups().create_retry_topic(group).await.unwrap();
+        let mut copy = RecordBuffer::default();
+        assert!(broker.send_encoder().resend(group, &dead.view(), &mut copy).is_ok());
+        broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+        let resent = f.wait_for_records(&format!("%RETRY%{group}"), 0, 1).await;
+        assert_eq!(resent.property("RETRY_TOPIC").as_deref(), Some(topic), "{group}");
+    }
     f.stop().await;
 }
 

@@ -13,7 +13,9 @@ use super::dead_letter::existing_group;
 use super::failed_delivery::POPPED_FROM;
 use super::records::{EncodedSend, RecordBuffer, SendError, SendSettings};
 use super::redirect::Redirect;
-use super::send_back::{append_copy, origin_message_id, origin_topic, properties_with_origin, retry_queue};
+use super::send_back::{
+    append_copy, name_subscribed_topic, origin_message_id, origin_topic, properties_with_origin, retry_queue,
+};
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
 use crate::queue::light_queues::light_queues_of;
@@ -109,7 +111,8 @@ pub(super) fn encode_resend(
     let consumer_group = existing_group(replica.state(), group)?;
     let destination = Destination::of(replica, &consumer_group, dead_letter)?;
     let id = origin_message_id(dead_letter);
-    let source = match dead_letter.topic() == dlq_topic(group) {
+    let is_own = dead_letter.topic() == dlq_topic(group);
+    let source = match is_own {
         true => dead_letter.physical_offset().to_string(),
         false => id.to_string(),
     };
@@ -126,8 +129,12 @@ pub(super) fn encode_resend(
         }
     }
     added.extend((destination != Destination::Retries).then_some((names::ORIGIN_GROUP, group)));
-    let properties =
+    let mut properties =
         properties::remove_all(&properties_with_origin(dead_letter, &added), &OUTDATED_PROPERTIES);
+    // The consumers may be stopped, so their language is unknown.
+    if destination == Destination::Retries && !is_own {
+        name_subscribed_topic(&mut properties, dead_letter);
+    }
     let redirect = match destination {
         Destination::Retries => Redirect {
             topic: retry_topic(group).into(),

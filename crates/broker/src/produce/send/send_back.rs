@@ -115,10 +115,18 @@ fn retry_redirect(
         level => level,
     };
     let mut list = properties_with_origin(record, &[]);
-    if send_back.needs_subscribed_topic && is_dead_letter_queue(record.topic()) {
-        list = properties::set(&list, names::RETRY_TOPIC, record.topic());
+    if send_back.needs_subscribed_topic {
+        name_subscribed_topic(&mut list, record);
     }
     redirect::redirect_to_delay_level(&list, level, &retry_topic(group), queue_id, settings.delay_levels)
+}
+
+/// Lets the properties of a retry name the topic in which its consumer has read the message, because Go's client finds its
+/// listener by that name. A dead letter names the topic from which it came instead.
+pub(super) fn name_subscribed_topic(list: &mut String, record: &RecordView<'_>) {
+    if is_dead_letter_queue(record.topic()) {
+        *list = properties::set(list, names::RETRY_TOPIC, record.topic());
+    }
 }
 
 pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
