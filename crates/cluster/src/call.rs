@@ -27,6 +27,8 @@ const LANGUAGE_FIELD: &str = "language";
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum Call {
     Operation(Box<Request>),
+    /// Asks a query about consumer groups for those that the broker group awaits but does not have yet.
+    OfAwaitedGroups(Box<Request>),
     /// Asks for a [`MemberReport`].
     Report,
     /// Fetches the report of the member on this node. Behind a balancer, a caller cannot choose the member that it asks.

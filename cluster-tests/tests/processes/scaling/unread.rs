@@ -109,3 +109,42 @@ fn older_dead_letters_are_reported_after_the_newest_one_is_resent() {
     wait_until("the resend", || cluster.json(1, "group show billing")["resent_dead_letters"] == 1);
     assert!(cluster.succeed(1, "group show billing").contains("[dead-letters]"));
 }
+
+#[test]
+fn broker_group_that_only_awaits_a_consumer_group_is_part_of_its_lag_copy_and_reset() {
+    let cluster = with_backlog();
+    cluster.succeed(1, "topic create Sales --queues 1");
+    let show = |group: &str| cluster.json(1, &format!("group show {group}"));
+    let groups = ["copied", "skipping", "deleted"];
+    for group in groups {
+        cluster.succeed(1, &format!("group create {group} --orderly true --broker broker-a"));
+        cluster.succeed(1, &format!("offset reset {group} Sales --to first --broker broker-a --yes"));
+    }
+    for group in groups {
+        wait_until(group, || show(group)["brokers"] == json!(["broker-a", "broker-b"]));
+    }
+    cluster.succeed(1, "message send Sales owed --queue broker-b/0");
+    wait_until("the lag", || groups.iter().all(|group| show(group)["lag"] == 1));
+    for command in ["group list", "group list --lagging"] {
+        wait_until(command, || {
+            let page = cluster.json(1, command);
+            page["items"].as_array().unwrap().iter().any(|row| row["name"] == "copied" && row["lag"] == 1)
+        });
+    }
+
+    assert!(cluster.succeed(1, "offset copy copied copy --yes").contains("broker-b"));
+    wait_until("the lag of the copy", || show("copy")["lag"] == 1);
+    assert_eq!(show("copy")["orderly"], true);
+
+    assert_eq!(cluster.json(1, "offset reset skipping Sales --to last --preview")["skipped"], 1);
+    assert_eq!(show("skipping")["lag"], 1);
+    cluster.succeed(1, "offset reset skipping Sales --to last --yes");
+    wait_until("the end of the lag", || show("skipping")["lag"] == 0);
+
+    cluster.succeed(1, "group delete deleted --yes");
+    wait_until("the deletion", || cluster.run(1, "group show deleted").0 == 3);
+    for command in ["offset copy deleted copy --yes", "offset reset deleted Sales --to first --yes"] {
+        assert_eq!(cluster.run(1, command).0, 3, "{command}");
+    }
+    assert!(!cluster.succeed(1, "group list --lagging").contains("deleted"));
+}

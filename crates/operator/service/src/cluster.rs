@@ -33,7 +33,7 @@ use crate::permissions::Caller;
 use crate::sender::Sender;
 use crate::turns::Turns;
 use crate::vanished::{KnownBrokers, LOOKUP_INTERVAL};
-use crate::{consumption, findings};
+use crate::{awaited, consumption, findings};
 use users::UserComparison;
 
 /// Executes operations for the operators who talk to this node, and for other nodes.
@@ -206,6 +206,11 @@ impl Admin {
             }
             Request::ListAudit(list) => json!(self.reports.audit_log(&fan_out, list).await?),
             Request::ListTopics(list) => operation.page(list.limit, TopicSummary::key, Merge::absorb).await?,
+            Request::ListGroups(list) if broker.is_none() && fan_out.directory.addresses.len() > 1 => {
+                let size = page_size(list.limit)?;
+                let pages = Box::pin(awaited::pages(&fan_out, list)).await?;
+                json!(merge_pages(pages, size, GroupSummary::key, Merge::absorb))
+            }
             Request::ListGroups(list) => operation.page(list.limit, GroupSummary::key, Merge::absorb).await?,
             Request::ListClients(list) => operation.page(list.limit, Client::key, Merge::absorb).await?,
             Request::ListUsers(list) => operation.page(list.limit, User::key, Merge::absorb).await?,
@@ -259,10 +264,15 @@ impl Admin {
                 }
                 details => json!(details),
             },
-            Request::ResetOffsets(_) => json!(operation.merged::<Reset>().await?),
+            Request::ResetOffsets(reset) => {
+                let parts =
+                    Box::pin(awaited::reset(&fan_out, reset)).await?.into_iter().map(|(_, part)| part);
+                json!(combined(parts, |_| (), Reset::absorb).pop().unwrap_or_default())
+            }
             Request::CopyOffsets(copy) => {
                 Box::pin(operation.check_implied_creation(&copy.group, caller)).await?;
                 Box::pin(lanes::check_copy(&fan_out, copy, caller)).await?;
+                Box::pin(awaited::add_group(&fan_out, None, &copy.source)).await?;
                 json!(operation.change().await?)
             }
             Request::CancelDelayed(_) => {

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::{join, join_all, select_ok};
 use raftmq_api::{GetGroup, Group, LagSample, Problem};
 use raftmq_cluster::call::Call;
 use raftmq_cluster::fan_out::FanOut;
 use tokio::time::timeout;
 
+use crate::awaited;
 use crate::merge::{Merge, combined};
 
 /// An answer waits this long for the serving member, and otherwise calls its figures unknown.
@@ -20,7 +21,15 @@ const USUAL_LAG_MS: u64 = 10_000;
 
 pub(crate) async fn group(fan_out: &FanOut<'_>, get: &GetGroup, now_ms: i64) -> Result<Group, Problem> {
     let call = Call::of(get.clone());
-    let mut parts = fan_out.execute::<Group>(None, call.clone()).await?;
+    let awaiting = awaited::parts::<Group>(fan_out, get.clone().into());
+    let (parts, awaiting) = join(fan_out.execute::<Group>(None, call.clone()), awaiting).await;
+    let mut parts = parts?;
+    // The first part gives the settings, so the stand-ins come last.
+    for (broker, part) in awaiting {
+        if parts.iter().all(|(other, _)| *other != broker) {
+            parts.push((broker, Group { consumed_per_second: Some(0.0), ..part }));
+        }
+    }
     let lacking = parts.iter_mut().filter(|(_, part)| part.consumed_per_second.is_none());
     let asked: Vec<_> = lacking.map(|(broker, part)| add_pulls(fan_out, &call, broker, part)).collect();
     join_all(asked).await;

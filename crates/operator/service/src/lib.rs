@@ -23,6 +23,7 @@
 
 mod archive;
 mod attributes;
+mod awaited;
 mod cluster;
 mod consumption;
 mod cursor;

@@ -22,7 +22,7 @@ use raftmq_message::topic::{dlq_topic, is_retry_queue};
 use super::backlog::Backlog;
 use super::deploying::lane_of;
 use super::lite_topics::LISTED_CHILDREN_MAX;
-use super::local::{LocalMember, matcher, problem_by_reason, problem_of};
+use super::local::{GroupLookup, LocalMember, matcher, problem_by_reason, problem_of};
 use super::messages::unreadable;
 use crate::attributes::{base_of, group_change, group_creation};
 use crate::findings::{most_urgent, needs_attention};
@@ -37,16 +37,24 @@ const ROW_READS_MAX: usize = 128;
 const THOROUGH_READS_MAX: usize = 10_000;
 
 impl LocalMember {
-    pub(super) fn list_groups(&self, list: &ListGroups) -> Result<Page<GroupSummary>, Problem> {
+    pub(super) fn list_groups(
+        &self,
+        list: &ListGroups,
+        find: GroupLookup,
+    ) -> Result<Page<GroupSummary>, Problem> {
         let matches = matcher(list.search.as_deref());
         let known = self.state().groups.all();
         let devices = self.broker().replica().device_groups();
-        let mut names: Vec<_> = known.iter().map(|group| &group.name).chain(&devices).collect();
+        let awaited = self.state().awaited_readers.all();
+        let mut names: Vec<_> =
+            known.iter().map(|group| &group.name).chain(&devices).map(String::as_str).collect();
+        names.extend(awaited.iter().map(|reader| reader.key().group));
         // This sort is fast for names that are nearly sorted already.
         names.sort();
-        let first = names.partition_point(|name| Some(*name) <= list.after.as_ref());
+        names.dedup();
+        let first = names.partition_point(|name| Some(*name) <= list.after.as_deref());
         let names = names[first..].iter().filter(|name| matches(&[name]));
-        let groups = names.filter_map(|name| self.existing_group(name).ok());
+        let groups = names.filter_map(|name| find(self, name).ok());
         let listed = groups.map(|group| self.group_summary(&group));
         let size = page_size(list.limit)?;
         let listed =
@@ -203,8 +211,8 @@ impl LocalMember {
         Ok(self.most_troubled(&groups?))
     }
 
-    pub(super) fn group(&self, name: &str) -> Result<Group, Problem> {
-        let group = self.existing_group(name)?;
+    pub(super) fn group(&self, name: &str, find: GroupLookup) -> Result<Group, Problem> {
+        let group = find(self, name)?;
         let broker = self.broker();
         let topics = broker.consume_progress().owed_topics(name);
         let of_topic =

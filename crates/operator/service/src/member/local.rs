@@ -95,6 +95,9 @@ pub(crate) struct LocalMember {
     queries: Arc<Semaphore>,
 }
 
+/// Decides which consumer groups a query is about: [`LocalMember::existing_group`] or [`LocalMember::awaited_group`].
+pub(super) type GroupLookup = fn(&LocalMember, &str) -> Result<Arc<SubscriptionGroup>, Problem>;
+
 impl LocalMember {
     pub(crate) fn name(&self) -> &str {
         &self.server.config().broker_name
@@ -174,6 +177,18 @@ impl LocalMember {
             return Ok(Arc::new(SubscriptionGroup::new(name)));
         }
         self.state().groups.get(name).ok_or_else(|| not_found("consumer group", name))
+    }
+
+    /// Returns a stand-in for a consumer group that is owed messages here, although it has read only on other broker groups.
+    /// It may have been deleted there.
+    pub(super) fn awaited_group(&self, name: &str) -> Result<Arc<SubscriptionGroup>, Problem> {
+        let readers = self.state().awaited_readers.of_group(name);
+        let is_awaited = readers.iter().any(|reader| reader.key().broadcaster.is_none())
+            && !self.state().groups.has(name)
+            && !self.broker().replica().is_device_group(name);
+        is_awaited
+            .then(|| Arc::new(SubscriptionGroup::new(name)))
+            .ok_or_else(|| not_found("consumer group", name))
     }
 
     /// An offset message id names the member that stored the message, so no other broker mistakes it for one of its own.

@@ -130,6 +130,10 @@ impl LocalMember {
 
     /// May block on disk reads.
     fn query(&self, call: Call) -> Result<Value, Problem> {
+        let find: local::GroupLookup = match call {
+            Call::OfAwaitedGroups(_) => Self::awaited_group,
+            _ => Self::existing_group,
+        };
         let request = match call {
             Call::Report => return Ok(json!(self.report())),
             Call::TroubledGroups => return json_of(self.troubled_groups()),
@@ -161,7 +165,7 @@ impl LocalMember {
             Call::Shapes(topics) => return json_of(self.shapes(&topics)),
             Call::Phases(queries) => return json_of(self.phases(&queries)),
             Call::NextHandoverBatch => return json_of(self.next_handover_batch()),
-            Call::Operation(request) => *request,
+            Call::Operation(request) | Call::OfAwaitedGroups(request) => *request,
             _ => {
                 return Err(ProblemKind::Invalid
                     .with("this operation changes something, so it cannot be sent as a read-only query"));
@@ -174,9 +178,9 @@ impl LocalMember {
             Request::ListMessages(list) => json_of(self.list_messages(&list)),
             Request::SearchMessages(search) => json_of(self.search_messages(&search)),
             Request::GetMessage(get) => json_of(self.message(&get)),
-            Request::ListGroups(list) => json_of(self.list_groups(&list)),
-            Request::GetGroup(get) => json_of(self.group(&get.group)),
-            Request::ResetOffsets(reset) => json_of(self.preview_reset(&reset)),
+            Request::ListGroups(list) => json_of(self.list_groups(&list, find)),
+            Request::GetGroup(get) => json_of(self.group(&get.group, find)),
+            Request::ResetOffsets(reset) => json_of(self.preview_reset(&reset, find)),
             Request::SkipMessage(skip) => json_of(self.preview_skip(&skip)),
             Request::RedeliverMessage(again) => json_of(self.preview_redelivery(&again)),
             Request::ListDeadLetters(list) => json_of(self.list_dead_letters(&list)),

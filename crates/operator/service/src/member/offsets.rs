@@ -13,7 +13,7 @@ use raftmq_broker::state::{Incident, PopQueue};
 use raftmq_store::StoreError;
 
 use super::lite_topics::LISTED_CHILDREN_MAX;
-use super::local::{LocalMember, not_found, problem_of};
+use super::local::{GroupLookup, LocalMember, not_found, problem_of};
 use super::messages::unreadable;
 
 fn target_of(reset: &ResetOffsets) -> Result<OffsetTarget, Problem> {
@@ -109,7 +109,7 @@ impl LocalMember {
         Ok(effect)
     }
 
-    pub(super) fn preview_reset(&self, reset: &ResetOffsets) -> Result<Reset, Problem> {
+    pub(super) fn preview_reset(&self, reset: &ResetOffsets, find: GroupLookup) -> Result<Reset, Problem> {
         if self.is_lite_reset(reset) {
             return self.preview_lite_reset(reset);
         }
@@ -120,7 +120,7 @@ impl LocalMember {
         let is_retries = topic.kind == QueueKind::Retries;
         // A device's consumer group begins to exist with its first offset.
         if !is_light_queue || !replica.is_device_group(&reset.group) {
-            self.existing_group(&reset.group)?;
+            find(self, &reset.group)?;
         }
         self.broker()
             .intervention(&reset.group)
@@ -238,7 +238,7 @@ impl LocalMember {
         let queue = reset.queue.map(u32::cast_signed);
         let is_rewind = reset.rewind_only;
         let mut effect =
-            self.on_thread(move |member| member.preview_reset(&reset)).await?;
+            self.on_thread(move |member| member.preview_reset(&reset, Self::existing_group)).await?;
         let resets = self.broker().resets();
         let reached = match is_rewind {
             true => Box::pin(resets.rewind_group_offsets(&group, &topic, queue, target)).await,
