@@ -77,6 +77,7 @@ pub trait MemberPort: Send + Sync {
         readers: Vec<(String, RoutePhase)>,
     ) -> Outcome<'a, ()>;
     fn await_readers(&self, others: Vec<OtherReaders>) -> Outcome<'_, ()>;
+    fn await_former_readers(&self) -> Outcome<'_, ()>;
     fn end_handover(&self) -> Outcome<'_, ()>;
     /// Completes the change that an earlier leader has announced in the journal.
     fn settle_journal(&self) -> Outcome<'_, ()>;

@@ -34,17 +34,26 @@ pub(crate) struct OtherConsumers {
     /// A hash of the own tables and of the reports from which the table of awaited readers was made.
     stored: Option<u64>,
     stored_at: Instant,
+    /// A hash of the topics' version and the feature level at which the former readers were last awaited.
+    checked_topics: Option<u64>,
 }
 
 impl OtherConsumers {
     pub(crate) fn new(leader: &Member) -> Self {
         let replica = leader.replica();
         let log_end = replica.away_since().unwrap_or_else(|| replica.store().max_physical_offset());
-        Self { peers: BTreeMap::new(), log_end, stored: None, stored_at: Instant::now() }
+        Self {
+            peers: BTreeMap::new(),
+            log_end,
+            stored: None,
+            stored_at: Instant::now(),
+            checked_topics: None,
+        }
     }
 
     pub(crate) async fn take_round(&mut self, brokers: &Brokers, leader: &Member) {
         let since = std::mem::replace(&mut self.log_end, leader.replica().store().max_physical_offset());
+        self.await_former_readers(leader).await;
         if !leader.knows_others() {
             if leader.state().awaited_readers.count() > 0 {
                 self.peers.clear();
@@ -70,6 +79,19 @@ impl OtherConsumers {
         if self.store_readers(leader).await {
             for peer in self.peers.values_mut().filter(|peer| peer.readers.is_complete) {
                 peer.readers.since = self.log_end;
+            }
+        }
+    }
+
+    async fn await_former_readers(&mut self, leader: &Member) {
+        let topics =
+            Some(hash_of((leader.state().topics.version(), leader.replica().group().feature_level())));
+        if self.checked_topics != topics {
+            match leader.await_former_readers().await {
+                Ok(()) => self.checked_topics = topics,
+                Err(problem) => {
+                    tracing::debug!(%problem, broker = leader.name(), "former readers are stored later");
+                }
             }
         }
     }

@@ -250,10 +250,17 @@ pub(super) async fn copy_offsets(session: &mut Session, group: usize, via: Via) 
         let topic_name = session.names.topic(topic);
         for queue in 0..QUEUES_MAX {
             // The source's offset may have moved on since the copy, as its leases end.
-            let Some(latest) = committed_offset(session, &source, &topic_name, queue).await? else {
+            let latest = committed_offset(session, &source, &topic_name, queue).await?;
+            let copy = committed_offset(session, &name, &topic_name, queue).await?;
+            let Some(latest) = latest else {
+                if let Some(offset) = copy.map(i64::unsigned_abs)
+                    && is_start_of(session, &source, &topic_name, queue, offset).await?
+                {
+                    let to = Position::Offset { queue, offset };
+                    session.record(Event::Moved { group, topic, to, may_skip: false });
+                }
                 continue;
             };
-            let copy = committed_offset(session, &name, &topic_name, queue).await?;
             let offset = copy.filter(|copy| *copy <= latest).context("an offset was not copied")?;
             let to = Position::Offset { queue, offset: offset.unsigned_abs() };
             session.record(Event::Moved { group, topic, to, may_skip: true });
@@ -261,6 +268,20 @@ pub(super) async fn copy_offsets(session: &mut Session, group: usize, via: Via) 
     }
     session.record(Event::RetriesCopied { source: (group + 1) % GROUPS, group });
     Ok(())
+}
+
+/// Returns true if a group without an offset is shown as a reader of a queue that begins at `offset`. A copy may pass that start on.
+async fn is_start_of(
+    session: &mut Session,
+    group: &str,
+    topic: &str,
+    queue: u32,
+    offset: u64,
+) -> Result<bool> {
+    let Some(shown) = session.api(GetGroup { group: group.to_owned() }).await? else { return Ok(false) };
+    let Some(stored) = session.api(GetTopic { topic: topic.to_owned() }).await? else { return Ok(false) };
+    Ok(shown.queues.iter().any(|own| own.topic == topic && own.queue == queue)
+        && stored.queue_offsets.iter().any(|own| own.queue == queue && own.min_offset == offset))
 }
 
 pub(super) async fn end_lease(session: &mut Session, group: usize, is_acknowledged: bool) -> Result<()> {

@@ -154,6 +154,10 @@ fn age_queue(cluster: &Cluster) {
 
 fn age_queue_at(cluster: &Cluster, mut client: Client) {
     client.send("expired");
+    expire_first_message(cluster, &mut client);
+}
+
+fn expire_first_message(cluster: &Cluster, client: &mut Client) {
     cluster.succeed(1, "topic change Sales --retention 1s --yes");
     wait_until("the expiry", || client.offset(request::GET_MIN_OFFSET, "ledger") == Some(1));
     cluster.succeed(1, "topic change Sales --retention 1h --yes");
@@ -470,6 +474,10 @@ fn group_that_the_backup_lacks_gets_everything_since_the_restore() {
     }
     assert!(Client::connect(address).read_as_new_puller("lite").is_empty(), "it may be seeking the end");
     assert_eq!(running.read("ledger", 3), ["first", "second"]);
+    cluster.succeed(1, "group create popping");
+    let pop = "consumerGroup=popping queueId=-1 maxMsgNums=32 invisibleTime=60000 pollTime=0 initMode=1";
+    let popped = Client::connect(address).call(request::POP_MESSAGE, pop, "");
+    assert_eq!(bodies(&popped), ["first", "second"], "its heartbeat comes later");
 
     std::fs::remove_dir_all(cluster.folder.path("backups")).unwrap();
     cluster.succeed(1, "backup backups");
@@ -533,10 +541,10 @@ fn copies_and_pull_consumers_get_the_start_in_a_recreated_topic() {
         "pod",
         "CLUSTERING",
     );
-    // A group that has not subscribed again may have dropped the topic.
-    for (group, bodies) in [("joined", &["owed"][..]), ("silent", &[])] {
+    for group in ["joined", "silent"] {
+        wait_until("the lag", || cluster.json(1, &format!("group show {group}"))["lag"] == 1);
         cluster.succeed(1, &format!("offset copy {group} {group}-copy --yes"));
-        assert_eq!(Client::of_b(&cluster).read_as_new_member(&format!("{group}-copy")), bodies, "{group}");
+        assert_eq!(Client::of_b(&cluster).read_as_new_member(&format!("{group}-copy")), ["owed"], "{group}");
     }
     assert_eq!(Client::of_b(&cluster).read_as_new_puller("lite"), ["owed"]);
     cluster.succeed(1, "group delete deleted --yes");
@@ -544,6 +552,45 @@ fn copies_and_pull_consumers_get_the_start_in_a_recreated_topic() {
     for group in ["deleted", "dropped"] {
         assert!(Client::of_b(&cluster).read_as_new_member(group).is_empty(), "{group}");
     }
+}
+
+#[test]
+fn stopped_former_reader_gets_a_topic_that_is_recreated_on_more_broker_groups() {
+    let cluster = with_two_groups();
+    cluster.succeed(1, "topic delete Sales --broker broker-b --yes");
+    Client::of_a(&cluster).commit("ledger", 0);
+    cluster.succeed(1, "topic delete Sales --yes");
+    cluster.succeed(1, "topic create Sales --queues 1");
+    let mut client = Client::of_b(&cluster);
+    client.send("early");
+    wait_until("the lag", || cluster.json(1, "group show ledger")["lag"] == 1);
+    expire_first_message(&cluster, &mut client);
+    client.send("owed");
+    pass_rounding_of_starts();
+    assert_eq!(client.read_as_new_member("ledger"), ["owed"]);
+}
+
+#[test]
+fn retirement_waits_for_a_stopped_former_reader_of_a_recreated_topic() {
+    let cluster = with_two_groups();
+    let mut client = recreate_topic(&cluster, &["stopped"]);
+    wait_until("the lag", || cluster.json(1, "group show stopped")["lag"] == 1);
+    cluster.succeed(1, "cluster retire-broker broker-b --yes --detach");
+    wait_until("the wait", || cluster.succeed(1, "cluster layout").contains("consumer group stopped"));
+    assert_eq!(client.read_as_new_member("stopped"), ["owed"]);
+}
+
+#[test]
+fn subscriber_of_a_young_topic_keeps_its_start_when_the_topic_ages() {
+    let cluster = with_two_groups();
+    Client::of_b(&cluster).join("ledger", "crashed", "CLUSTERING");
+    age_queue(&cluster);
+    let mut client = Client::of_b(&cluster);
+    client.send("owed");
+    pass_rounding_of_starts();
+    let unforced = "group=ledger timestamp=-1 isForce=false offset=-1 queueId=-1";
+    assert_eq!(client.call(request::INVOKE_BROKER_TO_RESET_OFFSET, unforced, "").code, 0);
+    assert_eq!(client.read_as_new_member("ledger"), ["owed"]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! a drain has come.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use raftmq_world::hash::{HashSet, hash_of};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,7 @@ use crate::leader::Leadership;
 use crate::limits::AWAITED_READERS_MAX;
 use crate::metadata::DrainProgress;
 use crate::queue::QueueKind;
+use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::{AwaitedReader, BroadcasterKey, Named, NamedCommand, ReaderKey};
 
@@ -96,7 +98,8 @@ impl<C: Connection> Broker<C> {
         }
         let leadership = Leadership::current(&self.replica)?;
         let running = self.roster().running();
-        let compare = move |replica: &Replica| Comparison { replica, running, others }.commands();
+        let queues = self.queues.clone();
+        let compare = move |replica: &Replica| Comparison { replica, queues, running, others }.commands();
         write_in_parts(&leadership, self.replica.read(compare).await?).await
     }
 }
@@ -104,6 +107,7 @@ impl<C: Connection> Broker<C> {
 /// The readers on this broker group and on the others.
 struct Comparison<'a> {
     replica: &'a Replica,
+    queues: Arc<QueueLookup>,
     /// The broadcasting consumers that run here.
     running: BTreeSet<String>,
     others: Vec<OtherReaders>,
@@ -183,11 +187,19 @@ impl Comparison<'_> {
             }
         }
         // The readers of a broker group that answers again are stored before the end of its silence.
-        let new = missing.into_iter().map(|(name, since)| NamedCommand::Add {
-            value: AwaitedReader { name, since, arrived_ms: None },
-            max: AWAITED_READERS_MAX as u32,
-        });
-        new.chain(commands).collect()
+        self.additions(missing).chain(commands).collect()
+    }
+
+    /// A consumer group is owed all of a topic that is still young, which can have got messages before the report.
+    fn additions(&self, missing: BTreeMap<String, u64>) -> impl Iterator<Item = NamedCommand<AwaitedReader>> {
+        let mut youth = BTreeMap::new();
+        missing.into_iter().map(move |(name, since)| {
+            let ReaderKey { topic, broadcaster, .. } = ReaderKey::of_name(&name);
+            let is_young = || self.queues.are_young(topic, 0..queue_count(self.replica, topic));
+            let owes_all = broadcaster.is_none() && *youth.entry(topic.to_owned()).or_insert_with(is_young);
+            let value = AwaitedReader { name, since: if owes_all { 0 } else { since }, arrived_ms: None };
+            NamedCommand::Add { value, max: AWAITED_READERS_MAX as u32 }
+        })
     }
 }
 

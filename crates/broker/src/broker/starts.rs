@@ -52,11 +52,12 @@ impl<C: Connection> Broker<C> {
             for group in groups.iter().filter(|group| self.can_begin(group)) {
                 let topics = self.clients.subscribed_topics(group);
                 let beginnings = topics.iter().filter_map(|topic| self.beginning(group, topic));
-                let (mut doubted, due): (Vec<_>, _) =
+                let (mut unstored, due): (Vec<_>, _) =
                     beginnings.partition(|beginning| self.may_keep_offsets(group, beginning));
-                doubted.retain(|beginning| self.can_await(beginning.reader(group)));
-                note_failure(group, Box::pin(self.store_offsets(group, due)).await);
-                note_failure(group, Box::pin(self.store_positions(group, doubted)).await);
+                let young = Box::pin(self.store_offsets(group, due)).await;
+                note_failure(group, young.map(|young| unstored.extend(young)));
+                unstored.retain(|beginning| self.can_await(beginning.reader(group)));
+                note_failure(group, Box::pin(self.store_positions(group, unstored)).await);
             }
         };
         drop(in_time(begin_all).await);
@@ -66,9 +67,47 @@ impl<C: Connection> Broker<C> {
     pub async fn begin_queried_topic(&self, group: &str, topic: &str) {
         if self.can_begin(group) {
             let beginnings = Vec::from_iter(self.beginning(group, topic));
-            let begin = async { note_failure(group, Box::pin(self.store_offsets(group, beginnings)).await) };
+            let begin = async {
+                note_failure(group, Box::pin(self.store_offsets(group, beginnings)).await.map(drop))
+            };
             drop(in_time(begin).await);
         }
+    }
+
+    /// Awaits the former readers of recreated topics, so that their lag counts while they are stopped.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the change is not stored.
+    pub async fn await_former_readers(&self) -> Result<(), Error> {
+        let state = self.replica.state();
+        let deletions = &state.removals.recent;
+        let mut owed = Vec::new();
+        for topic in state.topics.all().into_iter().filter(|topic| !is_retry_queue(&topic.name)) {
+            owed.extend(deletions.groups_owed(&topic.name).into_iter().map(|group| (group, topic.clone())));
+        }
+        let is_missing = |(group, topic): &(String, Arc<Topic>)| {
+            state.groups.has(group)
+                && !state.offsets.has_begun(group, &topic.name)
+                && !is_bound(&self.replica, group, &topic.name)
+                && self.can_await(ReaderKey { group, topic: &topic.name, broadcaster: None })
+        };
+        owed.retain(is_missing);
+        if owed.is_empty() {
+            return Ok(());
+        }
+        let mut leadership = Leadership::current(&self.replica)?;
+        let lock = leadership.lock_commits().await;
+        owed.retain(|(group, topic)| deletions.owes_start(group, &topic.name));
+        let additions = owed.iter().map(|(group, topic)| {
+            self.add_subscriber(ReaderKey { group, topic: &topic.name, broadcaster: None }, 0)
+        });
+        write_in_parts(&lock, additions.collect()).await
+    }
+
+    fn add_subscriber(&self, reader: ReaderKey<'_>, since: u64) -> NamedCommand<AwaitedReader> {
+        let arrived_ms = Some(self.replica.group().clock().now_ms());
+        let value = AwaitedReader { name: reader.name(), since, arrived_ms };
+        NamedCommand::Add { value, max: AWAITED_READERS_MAX as u32 }
     }
 
     fn can_begin(&self, group: &str) -> bool {
@@ -120,20 +159,22 @@ impl<C: Connection> Broker<C> {
             && state.awaited_readers.find(reader).is_none()
     }
 
-    async fn store_offsets(&self, group: &str, beginnings: Vec<Beginning>) -> Result<(), Error> {
+    /// Returns the beginnings of young topics, in which tools see no offsets until a consumer commits, as in RocketMQ.
+    async fn store_offsets(&self, group: &str, beginnings: Vec<Beginning>) -> Result<Vec<Beginning>, Error> {
         if beginnings.is_empty() {
-            return Ok(());
+            return Ok(beginnings);
         }
         let mut leadership = Leadership::current(&self.replica)?;
         let reader = group.to_owned();
         let found =
             self.search(beginnings, move |beginning, queues| beginning.starts(queues, &reader)).await?;
-        if found.iter().all(|(_, starts)| starts.is_empty()) {
-            return Ok(());
+        let (young, old): (Vec<_>, Vec<_>) = found.into_iter().partition(|(_, starts)| starts.is_empty());
+        if !old.is_empty() {
+            let lock = leadership.lock_commits().await;
+            let valid = old.into_iter().filter(|(beginning, _)| self.is_current(group, beginning));
+            self.offsets.write_starts(&lock, valid.flat_map(|(_, starts)| starts).collect()).await?;
         }
-        let lock = leadership.lock_commits().await;
-        let valid = found.into_iter().filter(|(beginning, _)| self.is_current(group, beginning));
-        self.offsets.write_starts(&lock, valid.flat_map(|(_, starts)| starts).collect()).await
+        Ok(young.into_iter().map(|(beginning, _)| beginning).collect())
     }
 
     /// Stores positions in the log, which count only for a consumer that asks for its offset. One with an old offset of its own would
@@ -149,12 +190,8 @@ impl<C: Connection> Broker<C> {
         };
         let found = self.search(beginnings, position).await?;
         let lock = leadership.lock_commits().await;
-        let arrived_ms = Some(self.replica.group().clock().now_ms());
         let valid = found.into_iter().filter(|(beginning, _)| self.is_current(group, beginning));
-        let additions = valid.map(|(beginning, since)| NamedCommand::Add {
-            value: AwaitedReader { name: beginning.reader(group).name(), since, arrived_ms },
-            max: AWAITED_READERS_MAX as u32,
-        });
+        let additions = valid.map(|(beginning, since)| self.add_subscriber(beginning.reader(group), since));
         write_in_parts(&lock, additions.collect()).await
     }
 
@@ -196,8 +233,7 @@ impl Beginning {
     /// May block on the disk.
     fn starts(&self, queues: &QueueLookup, group: &str) -> Result<Vec<OffsetCommit>, Error> {
         let topic = &self.topic.name;
-        // A young topic begins at its first messages anyway, but a deployment can outlast its youth.
-        if !self.is_added && self.queue_ids.iter().all(|id| queues.is_young(topic, *id)) {
+        if !self.is_added && queues.are_young(topic, self.queue_ids.iter().copied()) {
             return Ok(Vec::new());
         }
         let newcomer = self.newcomer(group);

@@ -226,7 +226,8 @@ impl OffsetResetter {
             let queue = PopQueue::new(group, &topic.name, queue_id);
             let planned = self.plan_move(&queue, target, movement == Movement::Rewind)?;
             let mut offset = planned.offset;
-            let committed = self.offsets.get(group, &topic.name, queue_id);
+            let start = || self.queues.start_of_subscriber(group, &topic.name, queue_id);
+            let committed = self.offsets.get(group, &topic.name, queue_id).or_else(start);
             let reset = OffsetCommit { group: group.to_owned(), topic: topic.name.clone(), queue_id, offset };
             targets.push(reset.clone());
             match committed.filter(|committed| movement == Movement::Unforced && *committed <= offset) {

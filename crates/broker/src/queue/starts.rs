@@ -95,6 +95,10 @@ impl QueueLookup {
         initial_offset(self.new_group_queue(topic, queue_id.cast_signed()), self.memory_bytes).is_some()
     }
 
+    pub(crate) fn are_young(&self, topic: &str, mut queue_ids: impl Iterator<Item = u32>) -> bool {
+        queue_ids.all(|queue_id| self.is_young(topic, queue_id))
+    }
+
     /// Like [`Self::start_of`], for a consumer that pops from the end. As in RocketMQ, it gets the last message too.
     pub(crate) fn start_of_pop(&self, newcomer: Newcomer<'_>, queue_id: u32) -> Result<u64, Error> {
         let (first, end) = self.offset_bounds(newcomer.topic, queue_id);
@@ -179,7 +183,7 @@ impl QueueLookup {
         start.map_or(Some(0), |start| start.map(Start::offset))
     }
 
-    /// Returns the start of a consumer group that is awaited because of its heartbeat. Any other group without an offset may want
+    /// Returns the start of a consumer group that is awaited as a subscriber. Any other group without an offset may want
     /// the whole queue. May block on the disk.
     pub(crate) fn start_of_subscriber(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
         let is_subscriber = self.replica.state().awaited_readers.has_subscriber(group, topic);
@@ -194,6 +198,9 @@ impl QueueLookup {
     /// Returns the physical offset of the first message that a new subscriber is owed in some queues, or else the end of the log.
     /// May block on the disk.
     pub(crate) fn position_of(&self, newcomer: Newcomer<'_>, queue_ids: &[u32]) -> Result<u64, Error> {
+        if self.are_young(newcomer.topic, queue_ids.iter().copied()) {
+            return Ok(0);
+        }
         let latest =
             owed_since(&self.replica, newcomer).unwrap_or_else(|| self.store().dispatched_physical_offset());
         let Newcomer { topic, subscribed_ms: Some(subscribed_ms), .. } = newcomer else { return Ok(latest) };

@@ -1,7 +1,8 @@
 //! The table of the readers that are owed a topic's messages, and have no place in it here. By default, such a reader would start
 //! at the end of this broker group's queues, and skip what they have got meanwhile.
 //!
-//! Most have begun the topic on another broker group. The others have subscribed here, but cannot be given offsets yet.
+//! Most have begun the topic on another broker group. The others are *subscribers*: they have sent a heartbeat here, or were
+//! reading a topic that has been recreated.
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ impl AwaitedReader {
         ReaderKey::of_name(&self.name)
     }
 
-    /// Returns true for a consumer group that is awaited because of its own heartbeat, whatever other broker groups report.
+    /// Returns true for a consumer group that is awaited as a subscriber, whatever other broker groups report.
     pub(crate) fn is_subscriber(&self) -> bool {
         self.arrived_ms.is_some() && self.key().broadcaster.is_none()
     }
@@ -87,7 +88,7 @@ impl AwaitedReaders {
         keys.map(|key| key.topic.to_owned()).collect()
     }
 
-    /// Returns true if a consumer group is awaited in a topic because of its own heartbeat.
+    /// Returns true if a consumer group is awaited in a topic as a subscriber.
     pub(crate) fn has_subscriber(&self, group: &str, topic: &str) -> bool {
         self.find(ReaderKey { group, topic, broadcaster: None }).is_some_and(|known| known.is_subscriber())
     }

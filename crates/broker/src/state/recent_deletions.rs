@@ -350,6 +350,12 @@ impl RecentDeletions {
         read.map(|deletion| deletion.name.clone()).filter(|topic| self.owes_start(group, topic)).collect()
     }
 
+    /// Returns the consumer groups that are [owed the start](Self::owes_start) of a topic.
+    pub(crate) fn groups_owed(&self, topic: &str) -> Vec<String> {
+        let readers = self.read(topic, |deletion| Some(Vec::from_iter(deletion.offsets.keys().cloned())));
+        readers.into_iter().flatten().filter(|group| self.owes_start(group, topic)).collect()
+    }
+
     pub(crate) fn forget_start(&self, group: &str, topic: &str) {
         if self.owes_start(group, topic) {
             self.mark(OffsetHolder::start_of(group, topic));

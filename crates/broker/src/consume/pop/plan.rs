@@ -553,8 +553,9 @@ impl<'a> SubscriptionPlan<'a> {
         // A queue that was added to a topic has only messages that the group has not seen.
         let is_topic_new = !source.is_retry && new.len() == topic.read_queues as usize;
         // A simple consumer asks its topics and broker groups in turn, so its first receive here can come minutes after its start.
+        // A pop that precedes its consumer's heartbeat counts as the subscription.
         let age = self.sources.delivery_control.subscriptions.subscription_age(self.group, &topic.name);
-        let subscribed_ms = age.map(|age| queues.time_of_subscription(age));
+        let subscribed_ms = Some(queues.time_of_subscription(age.unwrap_or_default()));
         let first_offset = |queue_id: u32| {
             let first = queues.offset_bounds(&topic.name, queue_id).0;
             let offset = match start {

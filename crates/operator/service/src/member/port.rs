@@ -164,6 +164,10 @@ impl MemberPort for LocalMember {
         Box::pin(async move { self.broker().await_readers(others).await.map_err(problem_of) })
     }
 
+    fn await_former_readers(&self) -> Outcome<'_, ()> {
+        Box::pin(async move { self.broker().await_former_readers().await.map_err(problem_of) })
+    }
+
     fn end_handover(&self) -> Outcome<'_, ()> {
         Box::pin(Self::end_handover(self))
     }
