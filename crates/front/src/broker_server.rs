@@ -38,6 +38,7 @@ use crate::group::leader::{RemoteLeader, track_contact};
 use crate::group::neighbours::LocalGroups;
 use crate::group::place_keeper::{keep_broadcast_places, keep_broadcast_starts};
 use crate::group::process_context::ProcessContext;
+use crate::group::reset_notifier::notify_of_resets;
 use crate::group::stats::BrokerStats;
 use crate::group::transaction_checks::{self, TransactionReport};
 use crate::group::user_lookup::UsersByGroup;
@@ -145,6 +146,7 @@ pub fn start(
             grpc::clients::expire(context);
         })
     }));
+    tasks.background.push(spawn(&context, notify_of_resets));
     tasks.background.push(spawn(&context, leadership_transfer::follow_preferred_leader));
     tasks.background.push(spawn(&context, transaction_checks::run_transaction_checks));
     if context.config.access.is_some() {

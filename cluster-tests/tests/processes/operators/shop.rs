@@ -13,6 +13,9 @@ use serde_json::{Value, json};
 use crate::TIMEOUT;
 use crate::folder::{Folder, wait_until};
 
+/// The requests that a broker sends to consumers without being asked.
+const NOTIFICATIONS: [i32; 2] = [request::NOTIFY_CONSUMER_IDS_CHANGED, request::RESET_CONSUMER_CLIENT_OFFSET];
+
 /// Text that a page, a terminal or a spreadsheet would execute.
 pub(super) const HOSTILE: &str = "=1+1<script>alert(1)</script>\u{1b}[2J\u{9b}\u{202e}";
 
@@ -139,8 +142,8 @@ impl Shop {
         stream.write_all(&encode_request(code, &fields, body.as_bytes())).unwrap();
         let mut input = Default::default();
         let mut answer = receive_reply(stream, &mut input).unwrap();
-        // The broker also tells consumers that their group has changed.
-        while answer.code == request::NOTIFY_CONSUMER_IDS_CHANGED {
+        // The broker also tells consumers that their group has changed, or was reset.
+        while NOTIFICATIONS.contains(&answer.code) {
             answer = receive_reply(stream, &mut input).unwrap();
         }
         assert_eq!(answer.code, 0, "{code}: {:?}", answer.remark);
@@ -157,7 +160,7 @@ impl Shop {
             let frames = (1..).zip(part).flat_map(encode);
             stream.write_all(&Vec::from_iter(frames)).unwrap();
             let answers = std::iter::repeat_with(|| receive_reply(&mut stream, &mut input).unwrap());
-            let answers = answers.filter(|answer| answer.code != request::NOTIFY_CONSUMER_IDS_CHANGED);
+            let answers = answers.filter(|answer| !NOTIFICATIONS.contains(&answer.code));
             answers.take(part.len()).for_each(|answer| assert_eq!(answer.code, 0, "{:?}", answer.remark));
         }
     }

@@ -151,6 +151,8 @@ impl<C: Connection> Broker<C> {
             replica: &self.replica,
             offsets: &self.offsets,
             delivery_control: &self.delivery_control,
+            clients: self.clients(),
+            traffic: self.traffic(),
             group,
             audience,
         }

@@ -5,10 +5,11 @@ use raftmq_message::RecordView;
 use raftmq_message::topic::{dlq_topic, retry_topic};
 
 use crate::clients::readers::Protocol;
-use crate::clients::{Audience, ConsumeType};
+use crate::clients::{Audience, ConsumeType, SubscriptionLookup};
 use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Backlog, is_bound, lease_of, light_backlog, lite_place};
+use crate::counters::traffic::Traffic;
 use crate::error::Error;
 use crate::produce::send::origin_topic;
 use crate::queue::kind::QueueKind;
@@ -43,6 +44,8 @@ pub struct Intervention<'a> {
     pub(crate) replica: &'a Replica,
     pub(crate) offsets: &'a PendingOffsets,
     pub(crate) delivery_control: &'a DeliveryControl,
+    pub(crate) clients: &'a dyn SubscriptionLookup,
+    pub(crate) traffic: &'a Traffic,
     pub(crate) group: &'a str,
     /// `None` if no consumer runs.
     pub(crate) audience: Option<Audience>,
@@ -84,7 +87,8 @@ impl Intervention<'_> {
     /// Finds the way to skip a message and no other.
     ///
     /// # Errors
-    /// The message is neither in flight nor the next one that the consumer group gets from its queue.
+    /// The message is neither in flight nor the next one that the consumer group gets from its queue, or its consumer
+    /// has not followed an earlier skip or reset yet.
     pub fn plan_skip(&self, message: &RecordView<'_>) -> Result<Skip, Error> {
         const ACTION: &str = "skip the message";
         let Self { replica, group, .. } = *self;
@@ -120,6 +124,13 @@ impl Intervention<'_> {
             );
             return refusal(ACTION, &reason);
         }
+        if self.has_consumer_before_reset(&queue) {
+            let reason = format!(
+                "the consumer of {group} has not reached it since the last skip or reset of this queue: wait \
+                 a minute, and restart the consumer if the queue has still not moved"
+            );
+            return refusal(ACTION, &reason);
+        }
         match self.first_own(&queue, next, offset)? {
             first if first == offset => Ok(Skip::Offset(OffsetSkip { queue, committed, offset })),
             first if first == next + PASSED_MESSAGES_MAX => refusal(
@@ -139,6 +150,15 @@ impl Intervention<'_> {
                 ),
             ),
         }
+    }
+
+    /// Returns true if the push consumer that has pulled a queue last has yet to apply a reset. The message at the consumer
+    /// offset then only seems to block the queue.
+    fn has_consumer_before_reset(&self, PopQueue { group, topic, queue_id }: &PopQueue) -> bool {
+        let last_pull = self.traffic.last_pull(group, topic, *queue_id);
+        self.offsets.is_reset(group, topic, *queue_id)
+            && self.audience.as_ref().is_some_and(|audience| audience.settings.kind == ConsumeType::Passively)
+            && last_pull.is_some_and(|pull| self.clients.client_id(group, pull.connection).is_some())
     }
 
     /// Checks that the consumers would get a copy of a message that is meant for them alone.

@@ -316,6 +316,13 @@ impl PendingOffsets {
         is_pending && self.table().unapplied_reset(&self.committed, group, topic, queue_id).is_some()
     }
 
+    /// Returns true if the offset was reset and the queue has not been pulled since, so that no consumer knows of the reset.
+    pub fn is_reset_unnoticed(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+        let Some(pending) = self.committed.pending_reset(group, topic, queue_id) else { return false };
+        let queue = GroupQueue { group: group.to_owned(), topic: topic.to_owned(), queue_id };
+        self.table().resets.get(&queue).is_none_or(|known| known.number != pending.number)
+    }
+
     /// Fails if storing all of `commits` would exceed `maxConsumerOffsetCount`.
     pub(crate) fn check_offset_limit(&self, commits: &[OffsetCommit]) -> Result<(), Error> {
         let mut table = self.table();

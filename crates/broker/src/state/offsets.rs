@@ -192,6 +192,18 @@ impl Offsets {
         self.resets.read().pending.get(group, topic, queue_id).copied()
     }
 
+    /// Returns the consumer groups that have a pending reset.
+    pub fn groups_with_resets(&self) -> Vec<String> {
+        self.resets.read().pending.groups().cloned().collect()
+    }
+
+    /// Returns a group's pending resets with their topics and queue ids, sorted by these.
+    pub fn pending_resets(&self, group: &str) -> Vec<(String, u32, PendingReset)> {
+        let resets = self.resets.read();
+        let of_group = resets.pending.values_of_group(group).into_iter();
+        of_group.map(|(topic, queue_id, reset)| (topic.to_owned(), queue_id, *reset)).collect()
+    }
+
     /// Stores the offsets, except those of deleted topics and of queues with a pending reset.
     pub(super) fn commit(&self, commits: &[OffsetCommit]) {
         let mut committed = self.committed.write();

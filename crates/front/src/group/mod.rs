@@ -27,6 +27,7 @@
 //! | `record_sources` | records that a leader's answer names by their positions |
 //! | `refusal_log` | limit on log lines about refused requests |
 //! | `registration_status` | topics that each name server knows |
+//! | `reset_notifier` | tells push consumers that have stopped pulling about a reset |
 //! | `restored_users` | recognizes users that come from a backup |
 //! | `runtime_keys` | the runtime values that describe a broker group to other nodes |
 //! | `stats` | counters and rates |
@@ -64,6 +65,7 @@ pub(crate) mod recalls;
 pub(crate) mod record_sources;
 pub(crate) mod refusal_log;
 pub(crate) mod registration_status;
+pub(crate) mod reset_notifier;
 mod restored_users;
 pub(crate) mod runtime_keys;
 pub(crate) mod spread_comparisons;

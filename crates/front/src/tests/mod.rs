@@ -70,6 +70,7 @@ mod settings;
 mod shared_address;
 mod shares;
 mod slow_senders;
+mod stuck_consumers;
 mod subscription_refresh;
 mod table_limits;
 mod test_cluster;

@@ -1,0 +1,192 @@
+//! Tells push consumers that have stopped pulling about a reset or a skip.
+//!
+//! A consumer normally learns of a reset from the answer to its next pull. A consumer that is stuck at one message fills its
+//! buffer and then pulls no more. So if a queue is not pulled for a while after its reset, the leader sends request 220. The
+//! consumer then drops the queue with its buffer, asks for the offset and pulls from there, which applies the reset.
+//!
+//! Java's and Go's clients stop pulling all queues for 10 s when they get the request, so few consumers are told, and each
+//! of them once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftmq_broker::clients::{Client, Connection};
+use raftmq_broker::state::PendingReset;
+use raftmq_remoting::Ext;
+use raftmq_remoting::body::{MessageQueue, OffsetTable};
+use raftmq_remoting::codes::request;
+use raftmq_remoting::command::language;
+use tokio::time::Instant;
+
+use crate::group::group_context::GroupContext;
+use crate::network::calls::request_to_client;
+use crate::network::client_connection::ClientConnection;
+
+/// The leader looks for unnoticed resets at this interval.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The consumer that has pulled a queue last is told after this long. A consumer that works has pulled again by then.
+const LAST_PULLER_DELAY: Duration = Duration::from_secs(5);
+/// The other consumers are told after this long, because one of them may have taken the queue over and pulled it from a
+/// follower. If the last puller still has the queue, it has applied the reset by then.
+const OTHERS_DELAY: Duration = Duration::from_secs(30);
+/// Two requests to a consumer about one queue are at least this far apart. If they overlap in Go's client, it ends up reading
+/// the queue twice.
+const REQUEST_GAP_MIN: Duration = Duration::from_secs(15);
+/// Java's and Go's clients get this offset, which the broker refuses to commit. They commit the offset of the request 10 s
+/// or more later, when the real one could undo a newer reset and so skip messages.
+const NO_OFFSET: i64 = -1;
+
+/// One consumer's connection, and a queue of its consumer group.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Recipient {
+    connection: u64,
+    group: String,
+    topic: String,
+    queue_id: u32,
+}
+
+/// The progress of telling one consumer about the latest reset of one queue.
+#[derive(Clone, Copy)]
+struct Notice {
+    reset_number: u64,
+    /// The time since which both the reset and the consumer are known, so a consumer that has just started is left alone.
+    since: Instant,
+    /// The number of the reset about which the consumer was told last, and the time of that request.
+    sent: Option<(u64, Instant)>,
+}
+
+impl Notice {
+    /// Returns the notice for a reset, which continues the `earlier` one of the same recipient.
+    fn of_reset(reset_number: u64, earlier: Option<&Self>, now: Instant) -> Self {
+        let same = earlier.filter(|earlier| earlier.reset_number == reset_number).copied();
+        same.unwrap_or(Self { reset_number, since: now, sent: earlier.and_then(|earlier| earlier.sent) })
+    }
+
+    fn is_due(&self, delay: Duration, now: Instant) -> bool {
+        now >= self.since + delay
+            && self.sent.is_none_or(|(number, at)| number != self.reset_number && now >= at + REQUEST_GAP_MIN)
+    }
+}
+
+type Notices = BTreeMap<Recipient, Notice>;
+
+/// Tells consumers about the resets that they have not noticed, while this member leads. Runs until the task is aborted.
+pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
+    let mut notices = Notices::new();
+    loop {
+        context.process.wait_for_tick(CHECK_INTERVAL).await;
+        let earlier = std::mem::take(&mut notices);
+        let groups = context.state.offsets.groups_with_resets();
+        for group in groups.iter().filter(|group| context.broker.clients().has_subscriber(group)) {
+            if context.leader_term().is_err() {
+                break;
+            }
+            let mut resets = context.state.offsets.pending_resets(group);
+            resets.retain(|(topic, queue_id, _)| {
+                context.state.topics.has(topic)
+                    && context.broker.offsets().is_reset_unnoticed(group, topic, *queue_id)
+            });
+            for of_topic in resets.chunk_by(|one, next| one.0 == next.0) {
+                notify_subscribers(&context, group, of_topic, &earlier, &mut notices);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Sends the due requests about the `resets` of one topic, and adds the state of each recipient to `notices`.
+fn notify_subscribers(
+    context: &GroupContext,
+    group: &str,
+    resets: &[(String, u32, PendingReset)],
+    earlier: &Notices,
+    notices: &mut Notices,
+) {
+    let now = Instant::now();
+    let topic = &resets[0].0;
+    let clients = context.broker.clients().push_subscribers(group, topic);
+    let last_puller = |queue_id| {
+        let pull = context.broker.traffic().last_pull(group, topic, queue_id)?;
+        clients.iter().map(|client| client.connection.id()).find(|id| *id == pull.connection)
+    };
+    let last_pullers: Vec<_> = resets.iter().map(|(_, queue_id, _)| last_puller(*queue_id)).collect();
+    for client in &clients {
+        let connection = client.connection.id();
+        let mut table = OffsetTable::default();
+        let mut due = Vec::new();
+        for (&(_, queue_id, reset), puller) in resets.iter().zip(&last_pullers) {
+            let Some(offset) = offset_for(client.language, reset) else { break };
+            let recipient = Recipient { connection, group: group.to_owned(), topic: topic.clone(), queue_id };
+            let notice = Notice::of_reset(reset.number, earlier.get(&recipient), now);
+            let is_other = puller.is_some_and(|puller| puller != connection);
+            if notice.is_due(if is_other { OTHERS_DELAY } else { LAST_PULLER_DELAY }, now) {
+                let broker_name = context.config.broker_name.clone();
+                let queue =
+                    MessageQueue { broker_name, queue_id: queue_id.cast_signed(), topic: topic.clone() };
+                table.offset_table.insert(queue, offset);
+                due.push((recipient, notice));
+            } else {
+                notices.insert(recipient, notice);
+            }
+        }
+        let is_sent = !due.is_empty() && send_request(client, group, topic, &table);
+        for (recipient, notice) in due {
+            let sent = if is_sent { Some((notice.reset_number, now)) } else { notice.sent };
+            notices.insert(recipient, Notice { sent, ..notice });
+        }
+    }
+}
+
+/// Returns the offset that a client gets in the request, or `None` if the request is not known to be safe for it. The C++
+/// client, on which Python's and Node's are built, expects another body.
+fn offset_for(client_language: &str, reset: PendingReset) -> Option<i64> {
+    match language::language_number(client_language.as_bytes()) {
+        language::JAVA | language::GO => Some(NO_OFFSET),
+        // The Rust client moves at once.
+        language::RUST => Some(reset.offset.cast_signed()),
+        _ => None,
+    }
+}
+
+/// Sends request 220. Returns false if it was dropped, for example because the connection is congested.
+fn send_request(client: &Client<ClientConnection>, group: &str, topic: &str, table: &OffsetTable) -> bool {
+    let Ok(body) = table.to_json() else { return false };
+    // Java's client requires the last two fields, but does not act on them.
+    let fields = [("topic", topic), ("group", group), ("timestamp", "-1"), ("isForce", "true")];
+    let command = request_to_client(request::RESET_CONSUMER_CLIENT_OFFSET, Ext::from_iter(fields));
+    let is_sent = client.connection.send_oneway(command.with_body(body).oneway());
+    if is_sent {
+        tracing::info!(
+            group, topic, client = %client.id, queues = table.offset_table.len(),
+            "told a consumer about a reset, because the queues have not been pulled since"
+        );
+    }
+    is_sent
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consumer_is_told_once_for_each_reset_and_not_twice_in_a_row() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let is_due = |notice: Notice, seconds| notice.is_due(LAST_PULLER_DELAY, at(seconds));
+        let first = Notice::of_reset(1, None, at(0));
+        let first = Notice::of_reset(1, Some(&first), at(3));
+        assert_eq!((is_due(first, 4), is_due(first, 5)), (false, true));
+        let told = Notice { sent: Some((1, at(5))), ..first };
+        assert!(!is_due(Notice::of_reset(1, Some(&told), at(6)), 600));
+        let second = Notice::of_reset(2, Some(&told), at(6));
+        assert_eq!((is_due(second, 19), is_due(second, 20)), (false, true));
+    }
+
+    #[test]
+    fn only_known_clients_are_told() {
+        let reset = PendingReset { offset: 7, number: 1 };
+        let offsets = ["JAVA", "GO", "RUST", "CPP", "PYTHON", "OTHER"].map(|name| offset_for(name, reset));
+        assert_eq!(offsets, [Some(-1), Some(-1), Some(7), None, None, None]);
+    }
+}
