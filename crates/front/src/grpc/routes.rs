@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raftmq_broker::metadata::TopicToCreate;
 use raftmq_broker::state::{MessageType, Topic};
 use raftmq_grpc::pb::{self, Code, Endpoints, Permission};
-use raftmq_grpc::{ProtoMessage, name_of};
+use raftmq_grpc::{Metadata, ProtoMessage, name_of};
 use raftmq_message::topic::{AUTO_CREATE_TOPIC, is_system_topic, validate_topic};
 use raftmq_remoting::body::{QueueData, perm};
 
@@ -149,7 +149,7 @@ async fn brokers_of(
         let template = pb::MessageQueue {
             topic: topic.clone(),
             broker: Some(pb::Broker { name: broker_name.clone(), id: 0, endpoints: Some(endpoints) }),
-            accept_message_types: accepted_types(call, own.as_deref()),
+            accept_message_types: accepted_types(&call.metadata, own.as_deref()),
             ..Default::default()
         };
         Some(BrokerQueues { counts, template })
@@ -159,12 +159,33 @@ async fn brokers_of(
 }
 
 /// The types of a topic that only other brokers have are unknown here. Those brokers check each send.
-fn accepted_types(call: &Call, topic: Option<&Topic>) -> Vec<i32> {
+fn accepted_types(client: &Metadata, topic: Option<&Topic>) -> Vec<i32> {
     // The Node.js client takes a message of priority 0 for a normal one, and would refuse it.
-    let has_lowest = call.metadata.language == NODE_LANGUAGE && topic.is_some_and(Topic::has_priorities);
-    let accepted = MessageType::ALL.into_iter().filter(|kind| {
-        has_lowest && *kind == MessageType::Normal
-            || topic.is_none_or(|topic| topic.check_message_type(*kind).is_ok())
+    let has_lowest = client.language == NODE_LANGUAGE && topic.is_some_and(Topic::has_priorities);
+    // Java's client 5.0 fails on a route with a type that it does not know.
+    let is_old_java = client.language == "JAVA" && client.client_version.starts_with("5.0.");
+    let accepted = MessageType::ALL.into_iter().filter(|kind| match topic {
+        Some(topic) => has_lowest && *kind == MessageType::Normal || topic.check_message_type(*kind).is_ok(),
+        None => !(is_old_java && matches!(kind, MessageType::Priority | MessageType::Lite)),
     });
     accepted.filter_map(|kind| Some(pb::MessageType::from_str_name(kind.name())?.into())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_java_client_gets_only_types_that_it_knows_for_a_topic_of_other_brokers() {
+        let counts =
+            [("JAVA", "5.0.8"), ("JAVA", "5.2.0"), ("GOLANG", "5.0.1")].map(|(language, version)| {
+                let client = Metadata {
+                    language: language.into(),
+                    client_version: version.into(),
+                    ..Metadata::default()
+                };
+                accepted_types(&client, None).len()
+            });
+        assert_eq!(counts, [4, 6, 6]);
+    }
 }
