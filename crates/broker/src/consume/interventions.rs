@@ -157,6 +157,7 @@ impl Intervention<'_> {
     fn has_consumer_before_reset(&self, PopQueue { group, topic, queue_id }: &PopQueue) -> bool {
         let last_pull = self.traffic.last_pull(group, topic, *queue_id);
         self.offsets.is_reset(group, topic, *queue_id)
+            && self.replica.state().groups.get(group).is_some_and(|group| group.consume_enable)
             && self.audience.as_ref().is_some_and(|audience| audience.settings.kind == ConsumeType::Passively)
             && last_pull.is_some_and(|pull| self.clients.client_id(group, pull.connection).is_some())
     }

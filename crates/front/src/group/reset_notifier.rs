@@ -14,7 +14,7 @@ use std::time::Duration;
 use raftmq_broker::clients::{Client, Connection};
 use raftmq_broker::state::PendingReset;
 use raftmq_remoting::Ext;
-use raftmq_remoting::body::{MessageQueue, OffsetTable};
+use raftmq_remoting::body::{MessageQueue, OffsetTable, perm};
 use raftmq_remoting::codes::request;
 use raftmq_remoting::command::language;
 use tokio::time::Instant;
@@ -84,7 +84,7 @@ pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
             }
             let mut resets = context.state.offsets.pending_resets(group);
             resets.retain(|(topic, queue_id, _)| {
-                context.state.topics.has(topic)
+                can_pull(&context, group, topic, *queue_id)
                     && context.broker.offsets().is_reset_unnoticed(group, topic, *queue_id)
             });
             for of_topic in resets.chunk_by(|one, next| one.0 == next.0) {
@@ -93,6 +93,15 @@ pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// A reset of any other queue stays pending however well the consumers work.
+fn can_pull(context: &GroupContext, group: &str, topic: &str, queue_id: u32) -> bool {
+    let may_read = |permission: u32| permission.cast_signed() & perm::READ != 0;
+    context.state.groups.get(group).is_some_and(|group| group.consume_enable)
+        && context.state.topics.get(topic).is_some_and(|topic| {
+            queue_id < topic.read_queues && may_read(topic.perm & context.broker.settings().permission)
+        })
 }
 
 /// Sends the due requests about the `resets` of one topic, and adds the state of each recipient to `notices`.

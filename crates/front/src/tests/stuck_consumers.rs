@@ -5,6 +5,7 @@ use raftmq_remoting::body::MessageModel;
 use raftmq_remoting::command::language::{CPP, GO, JAVA};
 use raftmq_remoting::header::ResetOffsetHeader;
 
+use super::deletion::create_topic_request;
 use super::operators::{reset_header, reset_request};
 use super::*;
 
@@ -91,5 +92,25 @@ async fn only_known_clients_that_share_the_topic_are_told_if_nobody_has_pulled()
     for mut client in untold {
         assert_not_told(&mut client).await;
     }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_of_a_removed_queue_is_told_to_nobody() {
+    let f = Fixture::start().await;
+    let mut operator = f.client().await;
+    operator.call_ok(create_topic_request()).await;
+    let mut java = join(&f, "java", JAVA, subscriber("T")).await;
+    operator.call_ok(reset_request(&reset_header(-1, true))).await;
+    let mut shrink = create_topic_request();
+    for field in ["readQueueNums", "writeQueueNums"] {
+        shrink.ext.set(field, "1");
+    }
+    operator.call_ok(shrink).await;
+    let mut told = java.next_request().await;
+    while told.code != request::RESET_CONSUMER_CLIENT_OFFSET {
+        told = java.next_request().await;
+    }
+    assert_eq!(String::from_utf8_lossy(&told.body).matches("queueId").count(), 1);
     f.stop().await;
 }
