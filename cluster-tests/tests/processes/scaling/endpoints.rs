@@ -239,6 +239,7 @@ async fn consumer_gets_the_settings_of_the_broker_group_that_has_its_topic() {
         "topic create Orders --queues 1 --broker broker-b",
         "topic create Parcels --queues 1 --type fifo --broker broker-b",
         "group create billing --max-retries 2 --broker broker-b",
+        "group create packing --orderly true --broker broker-b",
     ] {
         cluster.succeed(1, command);
     }
@@ -252,6 +253,8 @@ async fn consumer_gets_the_settings_of_the_broker_group_that_has_its_topic() {
 
     cluster.kill(4);
     assert_eq!(consumer_settings(endpoint, "late", &["Parcels"]).await, (true, 17));
+    assert_eq!(consumer_settings(endpoint, "packing", &["Orders"]).await, (true, 17));
+    assert!(!consumer_settings(endpoint, "billing", &["Orders"]).await.0);
     assert_eq!(consumer_settings(endpoint, "local", &["Local"]).await, (false, 17));
 }
 

@@ -75,6 +75,15 @@ impl Recorder<'_> {
 
     /// Returns another broker group in service on which an operator has placed a topic for ordered messages.
     pub fn holder_of_ordered_topic(&self, topic: &str) -> Option<String> {
+        self.holder_of_ordered(&SubjectKind::Topic.named(topic))
+    }
+
+    /// Returns true if an operator has made a consumer group orderly on another broker group in service.
+    pub fn is_orderly_elsewhere(&self, group: &str) -> bool {
+        self.holder_of_ordered(&SubjectKind::Group.named(group)).is_some()
+    }
+
+    fn holder_of_ordered(&self, subject: &Subject) -> Option<String> {
         let is_ordered = |record: &Arc<Record>| {
             let has_type = |attributes: &[String]| {
                 attributes.iter().any(|text| text.eq_ignore_ascii_case("message.type=FIFO"))
@@ -84,13 +93,14 @@ impl Recorder<'_> {
                 Some(Request::ChangeTopic(change)) => {
                     change.ordered == Some(true) || has_type(&change.attributes)
                 }
+                Some(Request::CreateGroup(new)) => new.orderly == Some(true),
+                Some(Request::ChangeGroup(change)) => change.orderly == Some(true),
                 _ => false,
             }
         };
-        let subject = SubjectKind::Topic.named(topic);
         self.read(|set| {
             roster::names(set).into_iter().find(|name| {
-                let records = View::new(set, name).of(&subject);
+                let records = View::new(set, name).of(subject);
                 name != self.broker
                     && roster::is_in_service(set, name) == Some(true)
                     && records.iter().rev().take_while(|record| !record.is_whole()).any(is_ordered)

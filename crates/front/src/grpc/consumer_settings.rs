@@ -44,7 +44,7 @@ impl SettingsChoice {
         let topics = subscription.subscriptions.iter().map(|entry| name_of(&entry.topic));
         let (here, elsewhere): (Vec<_>, Vec<_>) = topics.partition(|topic| context.state.topics.has(topic));
         let Ok(Some(mut answers)) = timeout(ANSWER_TIME, self.ask_holders(&elsewhere)).await else {
-            let may_be_orderly = !context.state.groups.has(name_of(&subscription.group))
+            let may_be_orderly = context.recorder().is_orderly_elsewhere(name_of(&subscription.group))
                 || elsewhere.iter().any(|topic| context.recorder().holder_of_ordered_topic(topic).is_some());
             if may_be_orderly {
                 let receive_batch_size = Some(POP_MESSAGES_MAX as i32);
