@@ -4,8 +4,8 @@
 //! buffer and then pulls no more. So if a queue is not pulled for a while after its reset, the leader sends request 220. The
 //! consumer then drops the queue with its buffer, asks for the offset and pulls from there, which applies the reset.
 //!
-//! Java's and Go's clients stop pulling all queues for 10 s when they get the request, so few consumers are told, and each
-//! of them once.
+//! Java's and Go's clients stop pulling all queues for 10 s when they get the request, so only the connection that has pulled
+//! the queue last is told, and only once. A consumer that is slow to start would otherwise be held up again and again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,9 +27,6 @@ use crate::network::client_connection::ClientConnection;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The consumer that has pulled a queue last is told after this long. A consumer that works has pulled again by then.
 const LAST_PULLER_DELAY: Duration = Duration::from_secs(5);
-/// The other consumers are told after this long, because one of them may have taken the queue over and pulled it from a
-/// follower. If the last puller still has the queue, it has applied the reset by then.
-const OTHERS_DELAY: Duration = Duration::from_secs(30);
 /// Two requests to a consumer about one queue are at least this far apart. If they overlap in Go's client, it ends up reading
 /// the queue twice.
 const REQUEST_GAP_MIN: Duration = Duration::from_secs(15);
@@ -50,7 +47,7 @@ struct Recipient {
 #[derive(Clone, Copy)]
 struct Notice {
     reset_number: u64,
-    /// The time since which both the reset and the consumer are known, so a consumer that has just started is left alone.
+    /// The time since which the reset is known.
     since: Instant,
     /// The number of the reset about which the consumer was told last, and the time of that request.
     sent: Option<(u64, Instant)>,
@@ -63,8 +60,8 @@ impl Notice {
         same.unwrap_or(Self { reset_number, since: now, sent: earlier.and_then(|earlier| earlier.sent) })
     }
 
-    fn is_due(&self, delay: Duration, now: Instant) -> bool {
-        now >= self.since + delay
+    fn is_due(&self, now: Instant) -> bool {
+        now >= self.since + LAST_PULLER_DELAY
             && self.sent.is_none_or(|(number, at)| number != self.reset_number && now >= at + REQUEST_GAP_MIN)
     }
 }
@@ -115,21 +112,18 @@ fn notify_subscribers(
     let now = Instant::now();
     let topic = &resets[0].0;
     let clients = context.broker.clients().push_subscribers(group, topic);
-    let last_puller = |queue_id| {
-        let pull = context.broker.traffic().last_pull(group, topic, queue_id)?;
-        clients.iter().map(|client| client.connection.id()).find(|id| *id == pull.connection)
-    };
+    let last_puller = |queue_id| Some(context.broker.traffic().last_pull(group, topic, queue_id)?.connection);
     let last_pullers: Vec<_> = resets.iter().map(|(_, queue_id, _)| last_puller(*queue_id)).collect();
     for client in &clients {
         let connection = client.connection.id();
         let mut table = OffsetTable::default();
         let mut due = Vec::new();
-        for (&(_, queue_id, reset), puller) in resets.iter().zip(&last_pullers) {
+        let own = resets.iter().zip(&last_pullers).filter(|(_, puller)| **puller == Some(connection));
+        for (&(_, queue_id, reset), _) in own {
             let Some(offset) = offset_for(client.language, reset) else { break };
             let recipient = Recipient { connection, group: group.to_owned(), topic: topic.clone(), queue_id };
             let notice = Notice::of_reset(reset.number, earlier.get(&recipient), now);
-            let is_other = puller.is_some_and(|puller| puller != connection);
-            if notice.is_due(if is_other { OTHERS_DELAY } else { LAST_PULLER_DELAY }, now) {
+            if notice.is_due(now) {
                 let broker_name = context.config.broker_name.clone();
                 let queue =
                     MessageQueue { broker_name, queue_id: queue_id.cast_signed(), topic: topic.clone() };
@@ -182,7 +176,7 @@ mod tests {
     fn consumer_is_told_once_for_each_reset_and_not_twice_in_a_row() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let is_due = |notice: Notice, seconds| notice.is_due(LAST_PULLER_DELAY, at(seconds));
+        let is_due = |notice: Notice, seconds| notice.is_due(at(seconds));
         let first = Notice::of_reset(1, None, at(0));
         let first = Notice::of_reset(1, Some(&first), at(3));
         assert_eq!((is_due(first, 4), is_due(first, 5)), (false, true));

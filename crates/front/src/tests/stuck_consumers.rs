@@ -77,7 +77,7 @@ async fn consumer_that_stops_pulling_is_told_to_drop_the_reset_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_known_clients_that_share_the_topic_are_told_if_nobody_has_pulled() {
+async fn consumer_that_has_not_pulled_the_queue_is_not_told() {
     let f = Fixture::start().await;
     let mut operator = fill_queue(&f).await;
     let broadcaster = ConsumerData { message_model: MessageModel::Broadcasting, ..subscriber("T") };
@@ -85,9 +85,11 @@ async fn only_known_clients_that_share_the_topic_are_told_if_nobody_has_pulled()
         join(&f, "cpp", CPP, subscriber("T")).await,
         join(&f, "broadcaster", JAVA, broadcaster).await,
         join(&f, "elsewhere", JAVA, subscriber("U")).await,
+        join(&f, "starting", JAVA, subscriber("T")).await,
     ];
     let mut java = join(&f, "java", JAVA, subscriber("T")).await;
-    operator.call_ok(reset_past_poison()).await;
+    java.call_ok(pull("T", 0, 0, "*")).await;
+    operator.call_ok(reset_request(&reset_header(-1, true))).await;
     while java.next_request().await.code != request::RESET_CONSUMER_CLIENT_OFFSET {}
     for mut client in untold {
         assert_not_told(&mut client).await;
@@ -98,9 +100,14 @@ async fn only_known_clients_that_share_the_topic_are_told_if_nobody_has_pulled()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reset_of_a_removed_queue_is_told_to_nobody() {
     let f = Fixture::start().await;
-    let mut operator = f.client().await;
+    let mut operator = fill_queue(&f).await;
     operator.call_ok(create_topic_request()).await;
     let mut java = join(&f, "java", JAVA, subscriber("T")).await;
+    for queue_id in ["0", "1"] {
+        let mut request = pull("T", 0, 0, "*");
+        request.ext.set("queueId", queue_id);
+        java.call(request).await;
+    }
     operator.call_ok(reset_request(&reset_header(-1, true))).await;
     let mut shrink = create_topic_request();
     for field in ["readQueueNums", "writeQueueNums"] {
