@@ -124,7 +124,7 @@ impl ResourcePattern {
     }
 
     /// Returns true if `text` begins with a retry topic, which [`Self::parse`] takes for its consumer group.
-    pub fn is_retry_topic(text: &str) -> bool {
+    pub(crate) fn is_retry_topic(text: &str) -> bool {
         text.split_once(':').is_some_and(|(_, name)| group_of_retry_topic(name).is_some())
     }
 
@@ -257,7 +257,7 @@ impl Rules {
     ///
     /// # Errors
     /// The permission would replace its consumer group's rule for `Sub`, or come before a denial of it.
-    pub fn check_permission_by_retry_topic(&self, after: &Self, text: &str) -> Result<(), String> {
+    pub(crate) fn check_permission_by_retry_topic(&self, after: &Self, text: &str) -> Result<(), String> {
         let group = ResourcePattern::parse(text)?;
         let limits = |rules: &Self| -> Vec<Rule> {
             let own = rules.for_consuming_as(&group).filter(|rule| rule.resource == group);

@@ -3,8 +3,8 @@
 //! mqadmin sends each change to every member, so a repeated one succeeds without an effect.
 
 use raftmq_access::{
-    Actions, AddressPattern, Edit, Editor, HIDDEN_SECRET, ResourcePattern, Rule, User, UserField, UserPart,
-    UserUpdate,
+    Actions, AddressPattern, Edit, Editor, GivenRules, HIDDEN_SECRET, ResourcePattern, Rule, User, UserField,
+    UserPart, UserUpdate,
 };
 use raftmq_remoting::body::{AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
 use raftmq_remoting::codes::request;
@@ -117,39 +117,22 @@ pub(crate) async fn put_acl(context: &GroupContext, command: &Command) -> Handle
     let name = subject(command)?;
     let info: AclInfo =
         fastjson::parse(&command.body).map_err(|error| Refusal::invalid_parameter(error.to_string()))?;
-    let mut rules = Vec::new();
-    let mut retry_topics = Vec::new();
-    let mut other_rules = Vec::new();
+    let mut rules =
+        if command.code == request::AUTH_UPDATE_ACL { GivenRules::replacing() } else { GivenRules::adding() };
     for policy in &info.policies {
         let is_default = parse_word(POLICY_TYPES, &policy.policy_type)?.unwrap_or(false);
         for entry in &policy.entries {
             let allows = parse_word(DECISIONS, &entry.decision)?
                 .ok_or_else(|| Refusal::invalid_parameter("each policy entry needs the field `decision`"))?;
             let rule = Rule { is_default, allows, ..parse_entry(entry).map_err(Refusal::invalid_parameter)? };
-            match allows && ResourcePattern::is_retry_topic(&entry.resource) {
-                true => retry_topics.push(entry.resource.as_str()),
-                false => other_rules.push(rule.clone()),
-            }
-            rules.push(rule);
+            rules.push(rule, &entry.resource);
         }
     }
     if rules.is_empty() {
         return Err(Refusal::invalid_parameter("the body has no policy entry"));
     }
-    let parts_of =
-        if command.code == request::AUTH_UPDATE_ACL { UserPart::replacing } else { UserPart::adding };
-    let parts = parts_of(rules);
-    let other_parts = parts_of(other_rules);
-    let edit = |editor: &Editor<'_>| {
-        let old = editor.existing(&name)?;
-        let user = old.with_parts(&parts);
-        let without = old.with_parts(&other_parts).rules;
-        retry_topics
-            .iter()
-            .try_for_each(|text| without.check_permission_by_retry_topic(&user.rules, text))?;
-        Ok(vec![editor.put(user)?])
-    };
-    context.change_named_fields([].into(), parts.clone(), edit).await?;
+    let edit = |editor: &Editor<'_>| Ok(vec![editor.put(rules.give_to(&editor.existing(&name)?)?)?]);
+    context.change_named_fields([].into(), rules.parts(), edit).await?;
     Reply::empty()
 }
 

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use raftmq_access::{
-    self as access, Action, Actions, Edit, EditError, Editor, Principal, ResourcePattern, Rule, UserField,
-    UserPart, UserUpdate,
+    self as access, Action, Actions, Edit, EditError, Editor, GivenRules, Principal, ResourcePattern, Rule,
+    UserField, UserPart, UserUpdate,
 };
 use raftmq_api::text::name_of;
 use raftmq_api::*;
@@ -236,7 +236,10 @@ fn named_by(put: &PutUser) -> Named {
         Named::NewUser
     } else {
         // An invalid rule fails the edit, so nothing is recorded.
-        Named::Fields(plain.into_iter().flatten().collect(), rule_parts(put).unwrap_or_default())
+        Named::Fields(
+            plain.into_iter().flatten().collect(),
+            RuleChanges::of(put).map(RuleChanges::into_parts).unwrap_or_default(),
+        )
     }
 }
 
@@ -260,27 +263,39 @@ pub(super) fn problem_of_change(error: UserChangeError) -> Problem {
     }
 }
 
-/// Returns the changes of a user's rules, in their order.
-fn rule_parts(put: &PutUser) -> Result<Vec<UserPart>, String> {
-    let revoked =
-        put.revoke.iter().map(|text| Ok(UserPart::Rules(ResourcePattern::parse(text)?, Vec::new())));
-    let mut parts = revoked.collect::<Result<Vec<_>, String>>()?;
-    let given = [(&put.allow, true), (&put.deny, false)].into_iter();
-    let mut rules = given
-        .flat_map(|(texts, allows)| texts.iter().map(move |text| Rule::parse(text, allows)))
-        .collect::<Result<Vec<_>, _>>()?;
-    if let Some(role) = put.role {
-        let cluster = ResourcePattern::parse("Cluster:*")?;
-        let actions: &[Action] = match role {
-            UserRole::View => &[Action::Get],
-            UserRole::Operate => &[Action::Get, Action::Update],
-            UserRole::None | UserRole::Own => &[],
-        };
-        rules.extend((!actions.is_empty()).then(|| Rule::allowing(cluster.clone(), Actions::of(actions))));
-        parts.push(UserPart::NoPermissions(cluster));
+/// The changes of a user's rules. The removals come first.
+struct RuleChanges {
+    removals: Vec<UserPart>,
+    given: GivenRules,
+}
+
+impl RuleChanges {
+    fn of(put: &PutUser) -> Result<Self, String> {
+        let revoked =
+            put.revoke.iter().map(|text| Ok(UserPart::Rules(ResourcePattern::parse(text)?, Vec::new())));
+        let mut removals = revoked.collect::<Result<Vec<_>, String>>()?;
+        let mut given = GivenRules::adding();
+        put.allow.iter().try_for_each(|text| given.push_text(text, true))?;
+        put.deny.iter().try_for_each(|text| given.push_text(text, false))?;
+        if let Some(role) = put.role {
+            const CLUSTER: &str = "Cluster:*";
+            let cluster = ResourcePattern::parse(CLUSTER)?;
+            let actions: &[Action] = match role {
+                UserRole::View => &[Action::Get],
+                UserRole::Operate => &[Action::Get, Action::Update],
+                UserRole::None | UserRole::Own => &[],
+            };
+            if !actions.is_empty() {
+                given.push(Rule::allowing(cluster.clone(), Actions::of(actions)), CLUSTER);
+            }
+            removals.push(UserPart::NoPermissions(cluster));
+        }
+        Ok(Self { removals, given })
     }
-    parts.extend(UserPart::adding(rules));
-    Ok(parts)
+
+    fn into_parts(self) -> Vec<UserPart> {
+        [self.removals, self.given.parts()].concat()
+    }
 }
 
 /// Returns the edit that creates or changes a user.
@@ -297,13 +312,8 @@ fn edit_user(put: &PutUser, editor: &Editor<'_>) -> Result<Edit, EditError> {
         Some(Arc::new(editor.existing(name)?))
     };
     let updated = editor.updated_or_new(name, update)?;
-    let mut user = updated.with_parts(&rule_parts(put)?);
-    let (by_retry_topic, allow): (Vec<_>, _) =
-        put.allow.iter().cloned().partition(|text| ResourcePattern::is_retry_topic(text));
-    let without = updated.with_parts(&rule_parts(&PutUser { allow, ..put.clone() })?);
-    for (resource, _) in by_retry_topic.iter().filter_map(|text| text.split_once('=')) {
-        without.rules.check_permission_by_retry_topic(&user.rules, resource)?;
-    }
+    let RuleChanges { removals, given } = RuleChanges::of(put)?;
+    let mut user = given.give_to(&updated.with_parts(&removals))?;
     user.limits.requests_per_second = put.requests_per_second.unwrap_or(user.limits.requests_per_second);
     user.limits.bytes_per_second = put.bytes_per_second.unwrap_or(user.limits.bytes_per_second);
     // A creation may be repeated, as after a lost answer.
