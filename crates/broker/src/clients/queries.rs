@@ -162,18 +162,15 @@ impl<C: Connection> ClientRegistry<C> {
         known.map(|known| clients_of(&known.members)).unwrap_or_default()
     }
 
-    /// Returns the remoting push consumers of a consumer group that subscribe to a topic and do not broadcast.
-    pub fn push_subscribers(&self, group: &str, topic: &str) -> Vec<Client<C>> {
+    /// Returns the remoting push consumer on a connection, if it subscribes to a topic in a consumer group and does not broadcast.
+    pub fn push_subscriber(&self, group: &str, topic: &str, connection: u64) -> Option<Client<C>> {
         let tables = self.tables.lock();
         let known = tables.consumers.get(group);
-        let known = known.filter(|known| known.consume_settings.kind == ConsumeType::Passively);
-        let shares_topic = |member: &&Member<C>| {
-            let own = member.subscriptions.as_ref();
-            own.is_some_and(|own| own.shared.model == MessageModel::Clustering && own.get(topic).is_some())
-        };
-        let members = known.into_iter().flat_map(|known| known.members.distinct_members());
-        let members = members.filter(shares_topic).filter(|member| !member.client.connection.is_grpc());
-        members.map(|member| member.client.clone()).collect()
+        let known = known.filter(|known| known.consume_settings.kind == ConsumeType::Passively)?;
+        let member = known.members.get(connection).filter(|member| !member.client.connection.is_grpc())?;
+        let own = member.subscriptions.as_ref()?;
+        let shares_topic = own.shared.model == MessageModel::Clustering && own.get(topic).is_some();
+        shares_topic.then(|| member.client.clone())
     }
 
     /// Returns the groups that heartbeats over `connection` have registered, one entry for each client id.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_broker::clients::{Client, Connection};
+use raftmq_broker::clients::Client;
 use raftmq_broker::state::PendingReset;
 use raftmq_remoting::Ext;
 use raftmq_remoting::body::{MessageQueue, OffsetTable, perm};
@@ -34,16 +34,15 @@ const REQUEST_GAP_MIN: Duration = Duration::from_secs(15);
 /// or more later, when the real one could undo a newer reset and so skip messages.
 const NO_OFFSET: i64 = -1;
 
-/// One consumer's connection, and a queue of its consumer group.
+/// A queue as one consumer group reads it.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Recipient {
-    connection: u64,
+struct GroupQueue {
     group: String,
     topic: String,
     queue_id: u32,
 }
 
-/// The progress of telling one consumer about the latest reset of one queue.
+/// The progress of telling a queue's last puller about its latest reset.
 #[derive(Clone, Copy)]
 struct Notice {
     reset_number: u64,
@@ -54,7 +53,7 @@ struct Notice {
 }
 
 impl Notice {
-    /// Returns the notice for a reset, which continues the `earlier` one of the same recipient.
+    /// Returns the notice for a reset, which continues the `earlier` one of the same queue.
     fn of_reset(reset_number: u64, earlier: Option<&Self>, now: Instant) -> Self {
         let same = earlier.filter(|earlier| earlier.reset_number == reset_number).copied();
         same.unwrap_or(Self { reset_number, since: now, sent: earlier.and_then(|earlier| earlier.sent) })
@@ -66,7 +65,7 @@ impl Notice {
     }
 }
 
-type Notices = BTreeMap<Recipient, Notice>;
+type Notices = BTreeMap<GroupQueue, Notice>;
 
 /// Tells consumers about the resets that they have not noticed, while this member leads. Runs until the task is aborted.
 pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
@@ -74,6 +73,9 @@ pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
     loop {
         context.process.wait_for_tick(CHECK_INTERVAL).await;
         let earlier = std::mem::take(&mut notices);
+        if context.leader_term().is_err() {
+            continue;
+        }
         let groups = context.state.offsets.groups_with_resets();
         for group in groups.iter().filter(|group| context.broker.clients().has_subscriber(group)) {
             if context.leader_term().is_err() {
@@ -85,7 +87,7 @@ pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
                     && context.broker.offsets().is_reset_unnoticed(group, topic, *queue_id)
             });
             for of_topic in resets.chunk_by(|one, next| one.0 == next.0) {
-                notify_subscribers(&context, group, of_topic, &earlier, &mut notices);
+                notify_last_pullers(&context, group, of_topic, &earlier, &mut notices);
             }
             tokio::task::yield_now().await;
         }
@@ -101,8 +103,8 @@ fn can_pull(context: &GroupContext, group: &str, topic: &str, queue_id: u32) -> 
         })
 }
 
-/// Sends the due requests about the `resets` of one topic, and adds the state of each recipient to `notices`.
-fn notify_subscribers(
+/// Sends the due requests about the `resets` of one topic, and adds the state of each queue to `notices`.
+fn notify_last_pullers(
     context: &GroupContext,
     group: &str,
     resets: &[(String, u32, PendingReset)],
@@ -111,34 +113,47 @@ fn notify_subscribers(
 ) {
     let now = Instant::now();
     let topic = &resets[0].0;
-    let clients = context.broker.clients().push_subscribers(group, topic);
-    let last_puller = |queue_id| Some(context.broker.traffic().last_pull(group, topic, queue_id)?.connection);
-    let last_pullers: Vec<_> = resets.iter().map(|(_, queue_id, _)| last_puller(*queue_id)).collect();
-    for client in &clients {
-        let connection = client.connection.id();
-        let mut table = OffsetTable::default();
-        let mut due = Vec::new();
-        let own = resets.iter().zip(&last_pullers).filter(|(_, puller)| **puller == Some(connection));
-        for (&(_, queue_id, reset), _) in own {
-            let Some(offset) = offset_for(client.language, reset) else { break };
-            let recipient = Recipient { connection, group: group.to_owned(), topic: topic.clone(), queue_id };
-            let notice = Notice::of_reset(reset.number, earlier.get(&recipient), now);
-            if notice.is_due(now) {
-                let broker_name = context.config.broker_name.clone();
-                let queue =
-                    MessageQueue { broker_name, queue_id: queue_id.cast_signed(), topic: topic.clone() };
-                table.offset_table.insert(queue, offset);
-                due.push((recipient, notice));
-            } else {
-                notices.insert(recipient, notice);
+    let queue_of = |queue_id| GroupQueue { group: group.to_owned(), topic: topic.clone(), queue_id };
+    let mut due_by_connection = BTreeMap::<u64, Vec<_>>::new();
+    for &(_, queue_id, reset) in resets {
+        let Some(pull) = context.broker.traffic().last_pull(group, topic, queue_id) else { continue };
+        let queue = queue_of(queue_id);
+        let notice = Notice::of_reset(reset.number, earlier.get(&queue), now);
+        if notice.is_due(now) {
+            due_by_connection.entry(pull.connection).or_default().push((queue_id, reset));
+        }
+        notices.insert(queue, notice);
+    }
+    for (connection, due) in due_by_connection {
+        let Some(client) = context.broker.clients().push_subscriber(group, topic, connection) else {
+            continue;
+        };
+        if offset_table(context, &client, topic, &due)
+            .is_some_and(|table| send_request(&client, group, topic, &table))
+        {
+            for (queue_id, reset) in due {
+                notices
+                    .entry(queue_of(queue_id))
+                    .and_modify(|notice| notice.sent = Some((reset.number, now)));
             }
         }
-        let is_sent = !due.is_empty() && send_request(client, group, topic, &table);
-        for (recipient, notice) in due {
-            let sent = if is_sent { Some((notice.reset_number, now)) } else { notice.sent };
-            notices.insert(recipient, Notice { sent, ..notice });
-        }
     }
+}
+
+/// Returns the body of a request about the resets of some queues, or `None` if the client must not get one.
+fn offset_table(
+    context: &GroupContext,
+    client: &Client<ClientConnection>,
+    topic: &str,
+    resets: &[(u32, PendingReset)],
+) -> Option<OffsetTable> {
+    let mut table = OffsetTable::default();
+    for &(queue_id, reset) in resets {
+        let broker_name = context.config.broker_name.clone();
+        let queue = MessageQueue { broker_name, queue_id: queue_id.cast_signed(), topic: topic.to_owned() };
+        table.offset_table.insert(queue, offset_for(client.language, reset)?);
+    }
+    Some(table)
 }
 
 /// Returns the offset that a client gets in the request, or `None` if the request is not known to be safe for it. The C++
