@@ -13,7 +13,6 @@ use crate::consume::broadcasters::write_in_parts;
 use crate::consume::reader_list::{ListedReaders, ReaderDigests, ReaderList, ReaderPage, ReaderStatus};
 use crate::error::Error;
 use crate::leader::Leadership;
-use crate::limits::AWAITED_READERS_MAX;
 use crate::metadata::DrainProgress;
 use crate::queue::QueueKind;
 use crate::queue::queues::QueueLookup;
@@ -197,8 +196,7 @@ impl Comparison<'_> {
             let ReaderKey { topic, broadcaster, .. } = ReaderKey::of_name(&name);
             let is_young = || self.queues.are_young(topic, 0..queue_count(self.replica, topic));
             let owes_all = broadcaster.is_none() && *youth.entry(topic.to_owned()).or_insert_with(is_young);
-            let value = AwaitedReader { name, since: if owes_all { 0 } else { since }, arrived_ms: None };
-            NamedCommand::Add { value, max: AWAITED_READERS_MAX as u32 }
+            AwaitedReader { name, since: if owes_all { 0 } else { since }, arrived_ms: None }.into_addition()
         })
     }
 }

@@ -11,7 +11,6 @@ use crate::consume::broadcasters::write_in_parts;
 use crate::consume::owed::is_bound;
 use crate::error::Error;
 use crate::leader::{Leadership, in_time};
-use crate::limits::AWAITED_READERS_MAX;
 use crate::queue::queues::QueueLookup;
 use crate::queue::retry_names::is_retry_queue;
 use crate::queue::starts::{Newcomer, Start};
@@ -81,33 +80,36 @@ impl<C: Connection> Broker<C> {
     pub async fn await_former_readers(&self) -> Result<(), Error> {
         let state = self.replica.state();
         let deletions = &state.removals.recent;
+        let topics = state.topics.all();
+        let former: Vec<_> = topics
+            .iter()
+            .filter(|topic| !is_retry_queue(&topic.name))
+            .map(|topic| (&topic.name, deletions.groups_owed(&topic.name)))
+            .filter(|(_, groups)| !groups.is_empty())
+            .collect();
         let mut owed = Vec::new();
-        for topic in state.topics.all().into_iter().filter(|topic| !is_retry_queue(&topic.name)) {
-            owed.extend(deletions.groups_owed(&topic.name).into_iter().map(|group| (group, topic.clone())));
+        for (topic, groups) in &former {
+            owed.extend(groups.iter().map(|group| ReaderKey { group, topic, broadcaster: None }));
         }
-        let is_missing = |(group, topic): &(String, Arc<Topic>)| {
-            state.groups.has(group)
-                && !state.offsets.has_begun(group, &topic.name)
-                && !is_bound(&self.replica, group, &topic.name)
-                && self.can_await(ReaderKey { group, topic: &topic.name, broadcaster: None })
-        };
-        owed.retain(is_missing);
+        owed.retain(|&reader| {
+            state.groups.has(reader.group)
+                && !state.offsets.has_begun(reader.group, reader.topic)
+                && !is_bound(&self.replica, reader.group, reader.topic)
+                && self.can_await(reader)
+        });
         if owed.is_empty() {
             return Ok(());
         }
         let mut leadership = Leadership::current(&self.replica)?;
         let lock = leadership.lock_commits().await;
-        owed.retain(|(group, topic)| deletions.owes_start(group, &topic.name));
-        let additions = owed.iter().map(|(group, topic)| {
-            self.add_subscriber(ReaderKey { group, topic: &topic.name, broadcaster: None }, 0)
-        });
+        owed.retain(|reader| deletions.owes_start(reader.group, reader.topic));
+        let additions = owed.into_iter().map(|reader| self.add_subscriber(reader, 0));
         write_in_parts(&lock, additions.collect()).await
     }
 
     fn add_subscriber(&self, reader: ReaderKey<'_>, since: u64) -> NamedCommand<AwaitedReader> {
         let arrived_ms = Some(self.replica.group().clock().now_ms());
-        let value = AwaitedReader { name: reader.name(), since, arrived_ms };
-        NamedCommand::Add { value, max: AWAITED_READERS_MAX as u32 }
+        AwaitedReader { name: reader.name(), since, arrived_ms }.into_addition()
     }
 
     fn can_begin(&self, group: &str) -> bool {

@@ -10,7 +10,8 @@ use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 use super::broadcasters::{BroadcasterKey, SEPARATOR};
-use super::named::{Named, NamedTable};
+use super::named::{Named, NamedCommand, NamedTable};
+use crate::limits::AWAITED_READERS_MAX;
 
 /// A consumer group in one topic, or one of its broadcasting consumers.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +57,11 @@ pub struct AwaitedReader {
 impl AwaitedReader {
     pub fn key(&self) -> ReaderKey<'_> {
         ReaderKey::of_name(&self.name)
+    }
+
+    /// Returns the command that enters this reader if the table has room for it.
+    pub(crate) fn into_addition(self) -> NamedCommand<Self> {
+        NamedCommand::Add { value: self, max: AWAITED_READERS_MAX as u32 }
     }
 
     /// Returns true for a consumer group that is awaited as a subscriber, whatever other broker groups report.
