@@ -14,7 +14,7 @@ use crate::pending::{CancelDelayed, EndTransaction, TransactionEnd};
 use crate::settings::{
     ChangeSetting, PreviewSetting, REMOVED_ATTRIBUTE, TOPIC_RESERVE_TIME, TOPIC_RETENTION,
 };
-use crate::text::{counted, word_of};
+use crate::text::{counted, visible_value, word_of};
 use crate::topics::ChangeTopic;
 use crate::tr;
 use crate::users::PutUser;
@@ -199,7 +199,7 @@ impl Request {
             Self::ChangeSetting(change) => tr!(
                 "effect-set-setting",
                 key = change.key,
-                value = change.value,
+                value = visible_value(&change.value),
                 brokers = or_all(&change.broker),
                 risk = if gives_up_unarchived(change) {
                     tr!("effect-caution-unarchived")
@@ -292,7 +292,12 @@ impl Request {
                 }
             }
             Self::ChangeSetting(change) => {
-                tr!("effect-set-setting-done", key = change.key, value = change.value, brokers)
+                tr!(
+                    "effect-set-setting-done",
+                    key = change.key,
+                    value = visible_value(&change.value),
+                    brokers
+                )
             }
             Self::PutUser(user) => tr!("effect-store-user-done", name = user.name, brokers),
             Self::DeleteUser(old) => tr!("effect-delete-user-done", name = old.name, brokers),

@@ -54,6 +54,11 @@ pub fn quoted(text: &str) -> String {
     format!("\"{}\"", one_line(shortened(text, 128)))
 }
 
+/// Returns a setting's value for a sentence, in which an empty one would leave a gap.
+pub fn visible_value(value: &str) -> &str {
+    if value.is_empty() { "\"\"" } else { value }
+}
+
 /// Escapes the characters that JSON allows in strings but a terminal would interpret. The value stays the same.
 pub fn safe_json(json: &str) -> String {
     let mut safe = String::with_capacity(json.len());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftmq_api::Severity::{Critical, Info, Warning};
 use raftmq_api::language::NameKind;
-use raftmq_api::text::{counted, format_number, format_rate, name_of};
+use raftmq_api::text::{counted, format_number, format_rate, name_of, visible_value};
 use raftmq_api::time::format_duration;
 use raftmq_api::*;
 use raftmq_broker::counters::tasks::Stall;
@@ -191,6 +191,7 @@ fn of_ignored_settings(reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let findings =
         nodes_by_setting.into_iter().map(|(IgnoredSetting { key, given, actual, command }, nodes)| {
             let nodes = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
+            let (actual, given) = (visible_value(actual), visible_value(given));
             let text = tr!("finding-setting-differs", key, actual, given, nodes);
             Finding::new(
                 FindingName::SettingDiffers,
@@ -1068,5 +1069,18 @@ mod tests {
         };
         assert_eq!(first_finding(&[5], with_lane).name, "consumer-lag");
         assert_eq!(first_finding(&[0], with_lane).name, "");
+    }
+
+    #[test]
+    fn empty_value_of_a_setting_is_visible() {
+        let setting = IgnoredSetting {
+            key: "delete_when".into(),
+            given: "4;16".into(),
+            actual: String::new(),
+            command: String::new(),
+        };
+        let report = MemberReport { node: 1, ignored_settings: vec![setting], ..Default::default() };
+        let found = of_ignored_settings(&[Arc::new(report)]);
+        assert_eq!(found[0].text, r#"The value of delete_when is "", although 4;16 was given to node 1."#);
     }
 }
