@@ -4,15 +4,20 @@
 //! buffer and then pulls no more. So if a queue is not pulled for a while after its reset, the leader sends request 220. The
 //! consumer then drops the queue with its buffer, asks for the offset and pulls from there, which applies the reset.
 //!
-//! Java's and Go's clients stop pulling all queues for 10 s when they get the request, so only the connection that has pulled
-//! the queue last is told, and only once. A consumer that is slow to start would otherwise be held up again and again.
+//! Java's and Go's clients pause all their queues when they get the request, so only the connection that has pulled the queue
+//! last is told, and only once. A consumer that is slow to start would otherwise be held up again and again.
+//!
+//! Java's client also sleeps for 10 s on one of the threads that receive its answers. It has one for each core, so on a small
+//! machine two requests at once make all its calls time out. A client's requests are therefore spaced, and the broker groups take
+//! turns by the clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use raftmq_broker::clients::Client;
 use raftmq_broker::state::PendingReset;
+use raftmq_cluster::records::roster;
 use raftmq_remoting::Ext;
 use raftmq_remoting::body::{MessageQueue, OffsetTable, perm};
 use raftmq_remoting::codes::request;
@@ -27,9 +32,10 @@ use crate::network::client_connection::ClientConnection;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The consumer that has pulled a queue last is told after this long. A consumer that works has pulled again by then.
 const LAST_PULLER_DELAY: Duration = Duration::from_secs(5);
-/// Two requests to a consumer about one queue are at least this far apart. If they overlap in Go's client, it ends up reading
-/// the queue twice.
-const REQUEST_GAP_MIN: Duration = Duration::from_secs(15);
+/// A broker group's requests to one client are at least this far apart, and its turn is as long.
+const REQUEST_GAP: Duration = Duration::from_secs(15);
+/// Requests are sent only in this first part of a turn, so that a client has finished with them before the next turn.
+const SENDING_TIME: Duration = Duration::from_secs(3);
 /// Java's and Go's clients get this offset, which the broker refuses to commit. They commit the offset of the request 10 s
 /// or more later, when the real one could undo a newer reset and so skip messages.
 const NO_OFFSET: i64 = -1;
@@ -48,28 +54,62 @@ struct Notice {
     reset_number: u64,
     /// The time since which the reset is known.
     since: Instant,
-    /// The number of the reset about which the consumer was told last, and the time of that request.
-    sent: Option<(u64, Instant)>,
+    is_sent: bool,
 }
 
 impl Notice {
     /// Returns the notice for a reset, which continues the `earlier` one of the same queue.
     fn of_reset(reset_number: u64, earlier: Option<&Self>, now: Instant) -> Self {
         let same = earlier.filter(|earlier| earlier.reset_number == reset_number).copied();
-        same.unwrap_or(Self { reset_number, since: now, sent: earlier.and_then(|earlier| earlier.sent) })
+        same.unwrap_or(Self { reset_number, since: now, is_sent: false })
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        now >= self.since + LAST_PULLER_DELAY
-            && self.sent.is_none_or(|(number, at)| number != self.reset_number && now >= at + REQUEST_GAP_MIN)
+        !self.is_sent && now >= self.since + LAST_PULLER_DELAY
     }
 }
 
 type Notices = BTreeMap<GroupQueue, Notice>;
 
+/// Decides when a client may get its next request.
+#[derive(Default)]
+struct Pace {
+    has_turn: bool,
+    /// The ids of the clients that were told within the last [`REQUEST_GAP`].
+    told: BTreeMap<Arc<str>, Instant>,
+}
+
+impl Pace {
+    fn begin_check(&mut self, has_turn: bool, now: Instant) {
+        self.has_turn = has_turn;
+        self.told.retain(|_, at| now < *at + REQUEST_GAP);
+    }
+
+    fn allows(&self, client_id: &str) -> bool {
+        self.has_turn && !self.told.contains_key(client_id)
+    }
+}
+
+/// Returns true if the broker group `own` may send requests at a time. `brokers` are all that take turns, including itself.
+fn has_turn(own: &str, brokers: &BTreeSet<String>, now_ms: i64) -> bool {
+    let time = u128::from(now_ms.unsigned_abs());
+    let turn = time / REQUEST_GAP.as_millis() % brokers.len() as u128;
+    let is_early = time % REQUEST_GAP.as_millis() < SENDING_TIME.as_millis();
+    brokers.len() == 1 || is_early && brokers.iter().nth(turn as usize).is_some_and(|broker| broker == own)
+}
+
+fn has_turn_now(context: &GroupContext) -> bool {
+    let own = &context.config.broker_name;
+    let mut brokers = context.recorder().read(roster::names);
+    brokers.retain(|broker| context.reaches(broker) && !context.is_retired(broker));
+    brokers.insert(own.clone());
+    has_turn(own, &brokers, context.process.epoch_ms())
+}
+
 /// Tells consumers about the resets that they have not noticed, while this member leads. Runs until the task is aborted.
 pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
     let mut notices = Notices::new();
+    let mut pace = Pace::default();
     loop {
         context.process.wait_for_tick(CHECK_INTERVAL).await;
         let earlier = std::mem::take(&mut notices);
@@ -77,6 +117,7 @@ pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
             continue;
         }
         let groups = context.state.offsets.groups_with_resets();
+        pace.begin_check(!groups.is_empty() && has_turn_now(&context), Instant::now());
         for group in groups.iter().filter(|group| context.broker.clients().has_subscriber(group)) {
             if context.leader_term().is_err() {
                 break;
@@ -87,7 +128,7 @@ pub(crate) async fn notify_of_resets(context: Arc<GroupContext>) {
                     && context.broker.offsets().is_reset_unnoticed(group, topic, *queue_id)
             });
             for of_topic in resets.chunk_by(|one, next| one.0 == next.0) {
-                notify_last_pullers(&context, group, of_topic, &earlier, &mut notices);
+                notify_last_pullers(&context, group, of_topic, &earlier, &mut notices, &mut pace);
             }
             tokio::task::yield_now().await;
         }
@@ -110,6 +151,7 @@ fn notify_last_pullers(
     resets: &[(String, u32, PendingReset)],
     earlier: &Notices,
     notices: &mut Notices,
+    pace: &mut Pace,
 ) {
     let now = Instant::now();
     let topic = &resets[0].0;
@@ -125,16 +167,13 @@ fn notify_last_pullers(
         notices.insert(queue, notice);
     }
     for (connection, due) in due_by_connection {
-        let Some(client) = context.broker.clients().push_subscriber(group, topic, connection) else {
-            continue;
-        };
-        if offset_table(context, &client, topic, &due)
-            .is_some_and(|table| send_request(&client, group, topic, &table))
-        {
-            for (queue_id, reset) in due {
-                notices
-                    .entry(queue_of(queue_id))
-                    .and_modify(|notice| notice.sent = Some((reset.number, now)));
+        let client = context.broker.clients().push_subscriber(group, topic, connection);
+        let Some(client) = client.filter(|client| pace.allows(&client.id)) else { continue };
+        let Some(table) = offset_table(context, &client, topic, &due) else { continue };
+        if send_request(&client, group, topic, &table) {
+            pace.told.insert(client.id, now);
+            for (queue_id, _) in due {
+                notices.entry(queue_of(queue_id)).and_modify(|notice| notice.is_sent = true);
             }
         }
     }
@@ -188,17 +227,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn consumer_is_told_once_for_each_reset_and_not_twice_in_a_row() {
+    fn consumer_is_told_once_for_each_reset() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let is_due = |notice: Notice, seconds| notice.is_due(at(seconds));
         let first = Notice::of_reset(1, None, at(0));
         let first = Notice::of_reset(1, Some(&first), at(3));
         assert_eq!((is_due(first, 4), is_due(first, 5)), (false, true));
-        let told = Notice { sent: Some((1, at(5))), ..first };
+        let told = Notice { is_sent: true, ..first };
         assert!(!is_due(Notice::of_reset(1, Some(&told), at(6)), 600));
         let second = Notice::of_reset(2, Some(&told), at(6));
-        assert_eq!((is_due(second, 19), is_due(second, 20)), (false, true));
+        assert_eq!((is_due(second, 10), is_due(second, 11)), (false, true));
+    }
+
+    #[test]
+    fn client_is_not_told_twice_in_a_row_or_out_of_turn() {
+        let start = Instant::now();
+        let mut pace = Pace::default();
+        pace.told.insert("told".into(), start);
+        let mut allowed = |has_turn, seconds| {
+            pace.begin_check(has_turn, start + Duration::from_secs(seconds));
+            [pace.allows("told"), pace.allows("other")]
+        };
+        assert_eq!(allowed(true, 14), [false, true]);
+        assert_eq!(allowed(true, 15), [true, true]);
+        assert_eq!(allowed(false, 16), [false, false]);
+    }
+
+    #[test]
+    fn broker_groups_send_further_apart_than_a_client_sleeps() {
+        let brokers = BTreeSet::from(["a", "b", "c"].map(String::from));
+        let alone = BTreeSet::from(["a".to_owned()]);
+        let seconds_of =
+            |own, brokers| Vec::from_iter((0..50).filter(|second| has_turn(own, brokers, second * 1000)));
+        assert_eq!(seconds_of("a", &brokers), [0, 1, 2, 45, 46, 47]);
+        assert_eq!(seconds_of("b", &brokers), [15, 16, 17]);
+        assert_eq!(seconds_of("c", &brokers), [30, 31, 32]);
+        assert_eq!(seconds_of("a", &alone).len(), 50);
     }
 
     #[test]
