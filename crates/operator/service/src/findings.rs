@@ -191,7 +191,8 @@ fn of_ignored_settings(reports: &[Arc<MemberReport>]) -> Vec<Finding> {
     let findings =
         nodes_by_setting.into_iter().map(|(IgnoredSetting { key, given, actual, command }, nodes)| {
             let nodes = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
-            let (actual, given) = (visible_value(actual), visible_value(given));
+            let actual = visible_value(actual);
+            let given = visible_value(given);
             let text = tr!("finding-setting-differs", key, actual, given, nodes);
             Finding::new(
                 FindingName::SettingDiffers,
