@@ -40,10 +40,12 @@ impl Client {
             .unwrap()
     }
 
-    /// The body is also the message's tag.
+    /// Returns once a pull can see the message. The body is also its tag.
     fn send(&mut self, body: &str) {
         let fields = format!("a=shop b=Sales c=TBW102 d=1 e=0 f=0 g=1000 h=0 i=TAGS\u{1}{body}");
         wait_until("the send", || self.call(request::SEND_MESSAGE_V2, &fields, body).code == 0);
+        // This query waits for reput. It needs its own connection, because the broker trusts one that it has told an offset.
+        Self::connect(self.stream.peer_addr().unwrap()).call(request::GET_MAX_OFFSET, "", "");
     }
 
     fn read_as_new_member(&mut self, group: &str) -> Vec<String> {
