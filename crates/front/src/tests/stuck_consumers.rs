@@ -77,11 +77,16 @@ async fn consumer_that_stops_pulling_is_told_to_drop_the_reset_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consumer_that_has_not_pulled_the_queue_is_not_told() {
+async fn only_a_last_puller_that_can_follow_the_reset_is_told() {
     let f = Fixture::start().await;
     let mut operator = fill_queue(&f).await;
+    let mut four_queues = create_topic_request();
+    for field in ["readQueueNums", "writeQueueNums"] {
+        four_queues.ext.set(field, "4");
+    }
+    operator.call_ok(four_queues).await;
     let broadcaster = ConsumerData { message_model: MessageModel::Broadcasting, ..subscriber("T") };
-    let untold = [
+    let mut untold = [
         join(&f, "cpp", CPP, subscriber("T")).await,
         join(&f, "broadcaster", JAVA, broadcaster).await,
         join(&f, "elsewhere", JAVA, subscriber("U")).await,
@@ -89,6 +94,12 @@ async fn consumer_that_has_not_pulled_the_queue_is_not_told() {
     ];
     let mut java = join(&f, "java", JAVA, subscriber("T")).await;
     java.call_ok(pull("T", 0, 0, "*")).await;
+    // The starting consumer gets no queue.
+    for (client, queue_id) in untold.iter_mut().zip(["1", "2", "3"]) {
+        let mut request = pull("T", 0, 0, "*");
+        request.ext.set("queueId", queue_id);
+        assert_eq!(client.call_for_code(request).await, response::PULL_NOT_FOUND);
+    }
     operator.call_ok(reset_request(&reset_header(-1, true))).await;
     while java.next_request().await.code != request::RESET_CONSUMER_CLIENT_OFFSET {}
     for mut client in untold {
