@@ -128,7 +128,8 @@ impl<C: Connection> Broker<C> {
             lane_set.base == group && self.delivery_control.is_wanted_by_relatives(&lane_set, group, name)
         }) {
             format!(
-                "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first"
+                "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first, \
+                 and run the consumers of {group} until they have taken it over"
             )
         } else {
             return Box::pin(self.resets.delete_offsets(group, topic)).await;
