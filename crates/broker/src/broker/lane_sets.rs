@@ -180,12 +180,21 @@ impl<C: Connection> Broker<C> {
 
     /// Returns the filters with which a consumer group takes the retries of a topic, or did until its consumers stopped.
     fn retry_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
+        let state = self.replica.state();
         let filters = match self.clients.audience(group, None) {
             Some(audience) if !self.reads_retries(group, &audience) => return Vec::new(),
             Some(audience) => {
                 audience.variants.iter().filter_map(|variant| variant.filter(topic)).cloned().collect()
             }
-            None => self.delivery_control.own_filters(group, topic),
+            None => match self.delivery_control.own_filters(group, topic) {
+                own if own.is_empty()
+                    && !state.groups.is_lane(group)
+                    && state.offsets.has_begun(group, topic) =>
+                {
+                    self.delivery_control.last_filters(group, topic)
+                }
+                own => own,
+            },
         };
         let has_unknown_reader =
             filters.is_empty() && self.offsets.readers.reads(Protocol::Pull, group, topic);

@@ -1,4 +1,5 @@
-//! The leader's task that records each change of a consumer group's filters, so that timelines know which ones applied.
+//! The leader's task that records each change of a consumer group's filters. Timelines then know which ones applied, and a new
+//! lane knows those of an absent base group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -106,8 +107,9 @@ impl<C: Connection> FilterRecorder<'_, C> {
     }
 
     fn running_filters(&self, group: &str) -> BTreeMap<String, FilterTexts> {
-        let variants =
-            self.clients.audience(group, None).map(|audience| audience.variants).unwrap_or_default();
+        // Broadcasting consumers do not move the offsets of their consumer group.
+        let audience = self.clients.audience(group, None).filter(|audience| !audience.is_broadcasting());
+        let variants = audience.map(|audience| audience.variants).unwrap_or_default();
         let mut by_topic = BTreeMap::<_, FilterTexts>::new();
         for own in variants.iter().flat_map(|variant| variant.all()).filter(|own| own.filter.is_ok()) {
             let data = &own.data;

@@ -1,4 +1,5 @@
-//! The table that tells how consumer groups got past messages without consuming them. Only timelines read it.
+//! The table that tells how consumer groups got past messages without consuming them. Timelines read it, and lanes take the last
+//! filters of an absent base group from it. It can forget anything, so a missing filter has to match every message.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

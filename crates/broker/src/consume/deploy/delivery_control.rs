@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftmq_message::topic::retry_topic;
 
-use super::other_filters::{OtherFilter, OtherFilterCache};
+use super::other_filters::{OtherFilter, OtherFilterCache, last_filters};
 use super::pace::Pace;
 use super::read_policy::{OtherFilters, ReadPolicy, RetryFilter, Verdict};
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
@@ -184,6 +184,11 @@ impl DeliveryControl {
             .iter()
             .filter(|other_filter| other_filter.relative.is_none() && other_filter.is_current());
         own.map(|other_filter| other_filter.filter.clone()).collect()
+    }
+
+    /// Returns the filters that stand in for a base group's consumers while these have been away since before its first lane.
+    pub(crate) fn last_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
+        last_filters(self.replica.state(), &self.filters, group, topic)
     }
 
     /// Returns true if another member of a lane set subscribes to a topic, and so may want this member's messages there.

@@ -26,7 +26,8 @@ pub(crate) enum Presence {
     Running,
     /// The last consumer with the filter has left at this physical offset. The filter counts for the earlier messages.
     Departed(u64),
-    /// The filter matches everything, in place of filters that are not known.
+    /// The filter takes the place of those that the table of deployments lacks. Either it had no room for them, or they are those of
+    /// a base group whose consumers have been away since before its first lane.
     StandIn,
 }
 
@@ -105,7 +106,11 @@ impl OtherFilterCache {
         let lane_set = state.lanes.lane_set_of(group);
         let members: Vec<_> =
             lane_set.as_ref().map_or_else(|| vec![group], |lane_set| lane_set.members().collect());
-        let variants_of = |member: &&str| Some(subscriptions.audience(member, None)?.variants);
+        let variants_of = |member: &&str| {
+            let audience = subscriptions.audience(member, None)?;
+            // Broadcasting consumers read every message themselves, so they need nothing from a relative.
+            (*member == group || !audience.is_broadcasting()).then_some(audience.variants)
+        };
         let sources = Sources { versions, variants: members.iter().map(variants_of).collect() };
         let key = (group.to_owned(), topic.to_owned());
         if let Some(list) = self.0.lock().current().get(&key).filter(|list| list.sources.are(&sources)) {
@@ -114,10 +119,15 @@ impl OtherFilterCache {
         let mut other_filters = Vec::new();
         for (member, variants) in members.iter().zip(&sources.variants) {
             let mut own = filters_of(state, filters, member, topic, variants.as_deref().unwrap_or_default());
-            // The base group's consumers of this topic may have been away since before its first lane.
             let is_base = lane_set.as_ref().is_some_and(|lane_set| lane_set.base == *member);
-            if is_base && *member != group && own.is_empty() && state.offsets.has_begun(member, topic) {
-                own.push(OtherFilter { filter: Filter::All, presence: Presence::StandIn, relative: None });
+            if is_base && *member != group {
+                let has_consumers = variants.is_some();
+                let is_unrecorded = own.is_empty() || !has_consumers && have_all_departed(state, member);
+                if is_unrecorded && may_return(state, member, topic, has_consumers) {
+                    let stand_in =
+                        |filter| OtherFilter { filter, presence: Presence::StandIn, relative: None };
+                    own.extend(last_filters(state, filters, member, topic).into_iter().map(stand_in));
+                }
             }
             let relative: Option<Arc<str>> = (*member != group).then(|| (*member).into());
             other_filters.extend(
@@ -138,6 +148,35 @@ impl Lists {
         }
         &mut self.by_group_and_topic
     }
+}
+
+fn have_all_departed(state: &State, group: &str) -> bool {
+    state
+        .deployments
+        .get(group)
+        .is_some_and(|known| known.filters.iter().all(|filter| filter.departure.is_some()))
+}
+
+/// Returns true if a consumer group may have absent consumers of a topic, which need not have committed yet.
+fn may_return(state: &State, group: &str, topic: &str, has_consumers: bool) -> bool {
+    let has_subscribed = || {
+        state.awaited_readers.has_subscriber(group, topic)
+            || !state.offsets.skips.history(group, topic).latest_filters().is_empty()
+    };
+    state.offsets.has_begun(group, topic) || !has_consumers && has_subscribed()
+}
+
+/// Returns the filters with which a consumer group has last subscribed to a topic. If the log lacks one, the result matches everything.
+pub(super) fn last_filters(state: &State, filters: &FilterCache, group: &str, topic: &str) -> Vec<Filter> {
+    let history = state.offsets.skips.history(group, topic);
+    let texts = history.latest_filters();
+    if texts.is_empty() {
+        return vec![Filter::All];
+    }
+    texts
+        .iter()
+        .map(|(kind, expression)| filters.parse(expression, Some(kind)).unwrap_or(Filter::All))
+        .collect()
 }
 
 /// Returns each filter of one consumer group in a topic once.

@@ -90,6 +90,10 @@ fn find_owed(
         return Ok((Vec::new(), unread.start));
     }
     let other_filters = delivery_control.other_filters(&queue.group, &queue.topic);
+    let is_absent_base = lane_set.as_ref().is_some_and(|lane_set| lane_set.base == queue.group)
+        && other_filters.iter().all(|other_filter| other_filter.relative.is_some());
+    let of_absent_base =
+        if is_absent_base { delivery_control.last_filters(&queue.group, &queue.topic) } else { Vec::new() };
     let is_wanted = |lane_set: &LaneSet, record: &RecordView<'_>| {
         // The owner's own filters count even after their consumers have left, because a rollback brings them back.
         let counts = |other_filter: &&OtherFilter| {
@@ -99,12 +103,8 @@ fn find_owed(
                 .is_none_or(|other| lane_set.counts_filter_of(other, record, &mut 0))
         };
         let counting = other_filters.iter().filter(counts).map(|other_filter| &other_filter.filter);
-        let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
-        let is_base_unknown = lane_set.base == queue.group
-            && other_filters.iter().all(|other_filter| other_filter.relative.is_some());
-        is_base_unknown
-            || filters.peek().is_none()
-            || filters.any(|filter| filter.matches_record(record, &mut 0))
+        let mut filters = counting.chain(&of_absent_base).chain(takers.filters_of(&queue.topic)).peekable();
+        filters.peek().is_none() || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
     let is_owed = |record: RecordView<'_>| match is_retry {
         true => addressee(&record) == Some(&queue.group),

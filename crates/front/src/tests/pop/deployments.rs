@@ -81,7 +81,7 @@ pub(super) async fn change(f: &Fixture, group: &str, attributes: &[(&str, &str)]
     f.broker.context.broker.consumer_groups().change_group(&change).await.map_err(|error| error.to_string())
 }
 
-fn pop_with(expression: &str, poll_time: i64) -> PopHeader {
+pub(super) fn pop_with(expression: &str, poll_time: i64) -> PopHeader {
     PopHeader {
         expression: Some(expression.into()),
         expression_type: Some("TAG".into()),
