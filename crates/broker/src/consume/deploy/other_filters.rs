@@ -169,12 +169,14 @@ fn may_return(state: &State, group: &str, topic: &str, has_consumers: bool) -> b
 /// Returns the filters with which a consumer group has last subscribed to a topic. If the log lacks one, the result matches everything.
 pub(super) fn last_filters(state: &State, filters: &FilterCache, group: &str, topic: &str) -> Vec<Filter> {
     let history = state.offsets.skips.history(group, topic);
-    let texts = history.latest_filters();
-    if texts.is_empty() {
+    let queues = state.topics.get(topic).map_or(0, |known| known.queues());
+    let committed: Vec<_> = (0..queues).map(|id| state.offsets.get(group, topic, id).unwrap_or(0)).collect();
+    let versions = history.unreplaced_filters(&committed);
+    if versions.iter().any(|texts| texts.is_empty()) {
         return vec![Filter::All];
     }
-    texts
-        .iter()
+    BTreeSet::from_iter(versions.into_iter().flatten())
+        .into_iter()
         .map(|(kind, expression)| filters.parse(expression, Some(kind)).unwrap_or(Filter::All))
         .collect()
 }

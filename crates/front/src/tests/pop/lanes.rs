@@ -241,15 +241,17 @@ async fn topic_whose_consumers_are_away_keeps_its_messages_beside_a_narrower_can
     f.stop().await;
 }
 
+/// Returns a number that grows with each recorded filter.
+fn history_bytes(f: &Fixture) -> usize {
+    f.broker.context.broker.table_usages().iter().find(|usage| usage.label == "skip_bytes").unwrap().count
+}
+
 /// Lets G subscribe to T with `paid || refund` and stop. Then starts its lane L, and sends paid, refund and coupon.
 async fn start_lane_of_absent_base(rule: &str, commits: bool) -> (Fixture, Client) {
     let (f, mut producer) = start_with(&["before"]).await;
     let broker = &f.broker.context.broker;
     let mut stable = Puller::push(&f, "G", "stable", &[("T", "paid || refund")]).await;
-    f.wait_until(|_| {
-        broker.table_usages().iter().any(|usage| usage.label == "skip_bytes" && usage.count > 0)
-    })
-    .await;
+    f.wait_until(|f| history_bytes(f) > 0).await;
     if commits {
         stable.commit("T", 1).await;
     }
@@ -287,6 +289,27 @@ async fn popping_lane_defers_for_its_absent_base_group_without_advice_to_give_th
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn version_of_a_base_group_replaces_the_earlier_filter_only_by_moving_on() {
+    for (committed, deferred) in [(1, 1), (2, 0)] {
+        let (f, mut producer) = start_with(&["paid", "paid"]).await;
+        for (filter, offset) in [("paid || refund", 1), ("paid", committed)] {
+            let before = history_bytes(&f);
+            let mut version = Puller::push(&f, "G", "stable", &[("T", filter)]).await;
+            f.wait_until(|f| history_bytes(f) > before).await;
+            version.commit("T", offset).await;
+            drop(version);
+            f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").is_empty()).await;
+        }
+        change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+        producer.store(&["refund", "coupon"]).await;
+        let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+        assert_eq!(canary.pull("T", 2, 0).await, (vec![], 4));
+        assert_eq!(f.state.deferred.count_of("L"), deferred);
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broadcaster_does_not_replace_the_filter_of_an_absent_base_group() {
     let (f, mut client) = start_lane_of_absent_base("100%", true).await;
     let data =
@@ -314,6 +337,7 @@ async fn base_group_keeps_only_what_it_has_last_subscribed_to_in_a_topic_that_it
 async fn filters_of_a_base_group_that_has_stopped_during_a_deployment_count_for_a_later_lane() {
     let (f, mut producer) = start_with(&["before"]).await;
     let mut old = Puller::push(&f, "G", "old", &[("T", "refund")]).await;
+    f.wait_until(|f| history_bytes(f) > 0).await;
     old.commit("T", 0).await;
     let new = Puller::push(&f, "G", "new", &[("T", "refund || gift")]).await;
     f.wait_until(|f| f.state.deployments.has("G")).await;
