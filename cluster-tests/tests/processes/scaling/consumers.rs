@@ -451,6 +451,37 @@ fn offsets_from_before_a_restore_skip_no_new_message() {
 }
 
 #[test]
+fn timeline_follows_a_copy_that_a_client_has_sent_to_another_broker_group() {
+    let cluster = with_two_groups();
+    let mut home = Client::of_a(&cluster);
+    let mut other = Client::of_b(&cluster);
+    other.join("ledger", "pod", "CLUSTERING");
+    let send = |client: &mut Client, fields: &str, properties: &str| {
+        let fields =
+            format!("a=shop c=TBW102 d=1 e=0 f=0 g=1000 h=0 {fields} i=UNIQ_KEY\u{1}ID\u{2}{properties}");
+        wait_until("the send", || client.call(request::SEND_MESSAGE_V2, &fields, "poison").code == 0);
+        client.offset(request::GET_MAX_OFFSET, "ledger");
+    };
+    let wait_for = |state: &str, last_event: &str| {
+        wait_until(state, || {
+            let (_, text, ..) = cluster.run(1, "message show Sales broker-a/0/0 --json");
+            let shown: Value = serde_json::from_str(&text).unwrap_or_default();
+            shown["consumption"][0]["state"] == state
+                && shown["timeline"].as_array().unwrap().last().unwrap()["kind"] == last_event
+        });
+    };
+    home.commit("ledger", 0);
+    send(&mut home, "b=Sales", "");
+    home.commit("ledger", 1);
+    wait_for("consumed", "consumed");
+    let copy = "RETRY_TOPIC\u{1}Sales\u{2}ORIGIN_MESSAGE_ID\u{1}ID\u{2}DELAY\u{1}18";
+    send(&mut other, "b=%RETRY%ledger j=1 l=2", copy);
+    wait_for("retrying", "waiting");
+    send(&mut other, "b=%RETRY%ledger j=17 l=2", copy);
+    wait_for("dead", "dead_letter");
+}
+
+#[test]
 fn group_that_the_backup_lacks_gets_everything_since_the_restore() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);

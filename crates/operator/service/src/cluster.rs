@@ -3,6 +3,7 @@
 mod differences;
 mod lanes;
 mod spread;
+mod stray_copies;
 mod users;
 
 use std::collections::BTreeSet;
@@ -454,16 +455,16 @@ impl Execution<'_> {
         Ok(Page::whole(sorted))
     }
 
-    /// Adds what traces record to a message's consumptions. A trace can be on any broker.
+    /// Adds what traces and stray copies tell to a message's consumptions. Both can be on any broker.
     async fn message(&self, caller: &Caller) -> Result<Option<MessageDetails>, Problem> {
         let Some(mut details) = self.parts::<MessageDetails>().await?.pop() else { return Ok(None) };
         if let Some(original) = self.original_of(&details.message, caller).await {
             details.timeline = original.timeline;
         }
-        let traces = self
-            .fan_out
-            .execute::<Vec<Consumption>>(None, Call::Traces { id: details.message.id.clone() })
-            .await;
+        let traces =
+            self.fan_out.execute::<Vec<Consumption>>(None, Call::Traces { id: details.message.id.clone() });
+        let (traces, copies) = join(traces, Box::pin(stray_copies::find(self.fan_out, &details))).await;
+        stray_copies::merge(&mut details, &copies);
         let mut traced: Vec<_> =
             traces.unwrap_or_default().into_iter().flat_map(|(_, traced)| traced).collect();
         traced.sort_by_key(|trace| trace.consumed_ms);
