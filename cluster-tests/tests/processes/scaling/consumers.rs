@@ -479,6 +479,17 @@ fn timeline_follows_a_copy_that_a_client_has_sent_to_another_broker_group() {
     wait_for("retrying", "waiting");
     send(&mut other, "b=%RETRY%ledger j=17 l=2", copy);
     wait_for("dead", "dead_letter");
+    home.join("ledger", "pod", "CLUSTERING");
+    let commit_retries = |client: &mut Client, offset: i64| {
+        let fields = format!("topic=%RETRY%ledger consumerGroup=ledger commitOffset={offset}");
+        wait_until("the commit", || client.call(request::UPDATE_CONSUMER_OFFSET, &fields, "").code == 0);
+    };
+    send(&mut home, "b=%RETRY%ledger j=1 l=2", "RETRY_TOPIC\u{1}Sales\u{2}ORIGIN_MESSAGE_ID\u{1}ID");
+    commit_retries(&mut home, 0);
+    commit_retries(&mut home, 1);
+    wait_for("consumed", "consumed");
+    send(&mut other, "b=%RETRY%ledger j=17 l=2", "RETRY_TOPIC\u{1}Sales");
+    wait_for("dead", "dead_letter");
 }
 
 #[test]

@@ -29,11 +29,7 @@ pub(super) async fn find(fan_out: &FanOut<'_>, details: &MessageDetails) -> Vec<
     // A broker group that does not answer adds a warning.
     let parts = fan_out.execute::<Found>(None, Call::of(search)).await.unwrap_or_default();
     let others = parts.into_iter().filter(|(broker, _)| *broker != original.broker);
-    let is_copy = |other: &Message| {
-        let origin = other.properties.get(names::ORIGIN_MESSAGE_ID);
-        group_of(other).is_some() && origin.is_some_and(|id| *id == original.id || *id == original.offset_id)
-    };
-    let mut found: Vec<_> = others.flat_map(|(_, part)| part.messages).filter(is_copy).collect();
+    let mut found: Vec<_> = others.flat_map(|(_, part)| copies_among(part.messages, original)).collect();
     found.sort_by_key(|copy| (copy.stored_ms, copy.physical_offset));
     let mut copies = Vec::new();
     for message in found {
@@ -46,13 +42,32 @@ pub(super) async fn find(fan_out: &FanOut<'_>, details: &MessageDetails) -> Vec<
     copies
 }
 
-/// Lets the newest of its `copies` decide for each consumer group that seems to have consumed the message.
+/// Returns the copies of `original` among the messages that have its id on one other broker group.
+fn copies_among(mut messages: Vec<Message>, original: &Message) -> Vec<Message> {
+    // A repeated send can store a message on two broker groups, and each has copies of its own.
+    let has_twin = messages.iter().any(|other| other.topic == original.topic);
+    messages.retain(|other| {
+        let origin = other.properties.get(names::ORIGIN_MESSAGE_ID);
+        let is_named = origin.is_some_and(|id| *id == original.id || *id == original.offset_id);
+        // Java 5.3 names no origin in the copy of a first failure.
+        let is_implied = !has_twin && other.properties.get(names::RETRY_TOPIC) == Some(&original.topic);
+        other.id == original.id && group_of(other).is_some() && (is_named || is_implied)
+    });
+    messages
+}
+
+/// Lets the newest copy decide for each consumer group that seems to have consumed the message.
 pub(super) fn merge(details: &mut MessageDetails, copies: &[MessageDetails]) {
     for consumption in details.consumption.iter_mut().filter(|own| own.state == ConsumptionState::Consumed) {
         let reader = consumption.owner.as_deref().unwrap_or(&consumption.group);
         let own: Vec<_> = copies.iter().filter(|copy| group_of(&copy.message) == Some(reader)).collect();
         let Some(newest) = own.last() else { continue };
-        consumption.state = state_of(newest, reader);
+        let is_later_copy = |event: &Event| {
+            event.group.as_deref() == Some(reader) && event.time_ms > Some(newest.message.stored_ms)
+        };
+        if !details.timeline.iter().any(is_later_copy) {
+            consumption.state = state_of(newest, reader);
+        }
         // The events of the lane tell the rest.
         if consumption.owner.is_some() {
             continue;
