@@ -221,9 +221,6 @@ def true_states(ledger: Ledger, view: View, base: str, message: Message) -> set[
         states.add("dead")
     if ledger.was_processed(base, message, view.at_ms):
         states.add("consumed")
-        # The preview names a processed message only if its consumer has not committed it.
-        if ledger.is_skipped(base, message):
-            states.add("unknown")
     pauses = [pause for pause in ledger.history.pauses if base in pause.groups and pause.covers(view.at_ms)]
     if not states and ledger.is_owed(base, message) and any(one.covers(message.began_ms) for one in pauses):
         states.add("waiting")

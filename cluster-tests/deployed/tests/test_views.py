@@ -120,12 +120,6 @@ class Figures(Story):
             self.trace(message.name, wrong)
             self.assert_verdict(Rule.TIMELINE)
 
-    def test_processed_message_is_unknown_only_if_a_reset_has_skipped_it(self) -> None:
-        self.trace(self.done.name, "unknown")
-        self.assert_verdict(Rule.TIMELINE)
-        self.history.skips.append(Skip(BASE, 1, [self.done.name]))
-        self.assert_verdict()
-
     def test_skipped_message_is_not_consumed(self) -> None:
         skipped = self.send(5)
         self.history.skips.append(Skip(BASE, 1, [skipped.name]))
