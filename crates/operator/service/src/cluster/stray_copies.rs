@@ -3,6 +3,7 @@
 //! A client that cannot send a failed message back, as in a failover, sends a copy to its retry topic on any broker group. The
 //! message's own broker group sees only the commit, and takes it for a success.
 
+use futures_util::future::join_all;
 use raftmq_api::time::format_time;
 use raftmq_api::*;
 use raftmq_cluster::call::{Call, Found};
@@ -31,15 +32,15 @@ pub(super) async fn find(fan_out: &FanOut<'_>, details: &MessageDetails) -> Vec<
     let others = parts.into_iter().filter(|(broker, _)| *broker != original.broker);
     let mut found: Vec<_> = others.flat_map(|(_, part)| copies_among(part.messages, original)).collect();
     found.sort_by_key(|copy| (copy.stored_ms, copy.physical_offset));
-    let mut copies = Vec::new();
-    for message in found {
-        let shown = fan_out.execute::<MessageDetails>(Some(&message.broker), Call::of(message.query())).await;
-        copies.push(match shown.ok().and_then(|mut parts| parts.pop()) {
-            Some((_, copy)) => copy,
-            None => MessageDetails { message, consumption: Vec::new(), timeline: Vec::new() },
-        });
+    join_all(found.into_iter().map(|copy| details_of(fan_out, copy))).await
+}
+
+async fn details_of(fan_out: &FanOut<'_>, message: Message) -> MessageDetails {
+    let shown = fan_out.execute::<MessageDetails>(Some(&message.broker), Call::of(message.query())).await;
+    match shown.ok().and_then(|mut parts| parts.pop()) {
+        Some((_, details)) => details,
+        None => MessageDetails { message, consumption: Vec::new(), timeline: Vec::new() },
     }
-    copies
 }
 
 /// Returns the copies of `original` among the messages that have its id on one other broker group.
