@@ -191,7 +191,7 @@ impl<C: Connection> Broker<C> {
                     && !state.groups.is_lane(group)
                     && state.offsets.has_begun(group, topic) =>
                 {
-                    self.delivery_control.last_filters(group, topic)
+                    vec![Filter::All]
                 }
                 own => own,
             },

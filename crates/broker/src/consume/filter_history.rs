@@ -1,5 +1,4 @@
-//! The leader's task that records each change of a consumer group's filters. Timelines then know which ones applied, and a new
-//! lane knows those of an absent base group.
+//! The leader's task that records each change of a consumer group's filters, so that timelines know which ones applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -116,6 +116,7 @@ fn measure(
     half_messages: &HalfMessageLimit,
 ) -> Vec<TableUsage> {
     let (deferred_blocks, deferred_blocks_max) = state.deferred.usage();
+    let (undecided_blocks, undecided_blocks_max) = state.deferred.undecided.usage();
     let (transactions, transactions_max) = half_messages.usage();
     let level_recalls = state
         .level_recalls
@@ -224,6 +225,13 @@ fn measure(
             count: deferred_blocks,
             limit: Some(deferred_blocks_max),
             remedy: "let all consumers of a consumer group subscribe alike",
+        },
+        TableUsage {
+            label: "undecided_blocks",
+            what: "blocks of messages that lanes have skipped ahead of their base groups",
+            count: undecided_blocks,
+            limit: Some(undecided_blocks_max),
+            remedy: "let base groups consume the topics of their lanes, or delete their offsets there",
         },
         TableUsage {
             label: "recalls",

@@ -1,33 +1,33 @@
 //! The table of deferred messages. A message is *deferred* if a consumer has passed over it although its consumer group is
 //! owed that message: another consumer's filter matches it, or it is a retry. The message stays where it is, and this table
 //! has its offset.
+//!
+//! The table also has the *undecided* messages: those of a lane set that no known filter matches, and that the base group has yet
+//! to pass. They count nowhere, until the deploy task either defers them or forgets them.
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::RwLock;
 use raftmq_message::child::is_light_queue;
-use raftmq_raft::{FeatureLevel, Table};
+use raftmq_raft::{Change, ChangeError, FeatureLevel, Table};
 use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
 
-use super::by_queue::QueueMap;
+use super::child_offsets::NoCommand;
 use super::group_queue::PopQueue;
 use super::offset_set::OffsetSet;
+use super::queue_sets::{QueueSets, QueueSetsImage};
 use super::topics::Topics;
 
 /// The feature level of deferred messages, lanes, rate limits and the floors of resets.
 pub(crate) const DEPLOYMENT_FEATURE_LEVEL: FeatureLevel = 9;
 /// From this level on, the messages of light queues can be deferred too.
 pub(crate) const LIGHT_DEFERRAL_FEATURE_LEVEL: FeatureLevel = 10;
+/// From this level on, messages can be undecided.
+pub(crate) const UNDECIDED_FEATURE_LEVEL: FeatureLevel = 10;
 
 /// One command has at most this many offsets.
 pub(crate) const DEFERRED_PER_COMMAND_MAX: usize = 1024;
-/// No more messages are deferred once all consumer groups together have this many words of 64 offsets.
-const WORDS_MAX: usize = 1_000_000;
-/// One consumer group may have this many of them, so that it leaves room for the others.
-const GROUP_WORDS_MAX: usize = WORDS_MAX / 4;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeferredCommand {
@@ -44,85 +44,112 @@ pub enum DeferredCommand {
         queue: PopQueue,
         offsets: Range<u64>,
     },
+    /// Marks messages as undecided, unless they are deferred.
+    AddUndecided {
+        queue: PopQueue,
+        offsets: Vec<u64>,
+    },
+    /// Defers the wanted messages if they are still undecided, and forgets the unwanted ones.
+    Settle {
+        queue: PopQueue,
+        wanted: Vec<u64>,
+        unwanted: Vec<u64>,
+    },
+    ForgetUndecided {
+        queue: PopQueue,
+        offsets: Range<u64>,
+    },
+}
+
+/// The offsets of one queue that have to be in this table before their reader goes on.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Deferrals {
+    pub(crate) owed: Vec<u64>,
+    pub(crate) undecided: Vec<u64>,
+}
+
+impl Deferrals {
+    pub(crate) fn len(&self) -> usize {
+        self.owed.len() + self.undecided.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns a change with the commands of `earlier`, and then those that record these offsets.
+    pub(crate) fn into_change(self, earlier: Option<Change>, queue: PopQueue) -> Result<Change, ChangeError> {
+        let Self { owed, undecided } = self;
+        let change = Change::append::<Deferred>(
+            earlier,
+            &DeferredCommand::Add { queue: queue.clone(), offsets: owed },
+        )?;
+        if undecided.is_empty() {
+            return Ok(change);
+        }
+        change.with_command::<Deferred>(&DeferredCommand::AddUndecided { queue, offsets: undecided })
+    }
 }
 
 #[derive(Debug)]
 pub struct Deferred {
     topics: Arc<Topics>,
-    queues: RwLock<QueueMap<Arc<OffsetSet>>>,
-    /// The number of words in all sets. It lets readers skip the lock while nothing is deferred.
-    words: AtomicUsize,
+    owed: QueueSets,
+    /// Invariant: none of these messages is in `owed`.
+    pub undecided: Arc<Undecided>,
 }
 
 impl Deferred {
     pub(super) fn new(topics: Arc<Topics>) -> Self {
-        Self { topics, queues: RwLock::default(), words: AtomicUsize::new(0) }
+        Self { topics, owed: QueueSets::default(), undecided: Arc::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.words.load(Ordering::Acquire) == 0
+        self.owed.word_count() == 0
     }
 
     /// Returns the number of words of all consumer groups, and its limit.
     pub(crate) fn usage(&self) -> (usize, usize) {
-        (self.words.load(Ordering::Acquire), WORDS_MAX)
+        self.owed.usage()
     }
 
     /// Returns true if further messages may be deferred for a consumer group.
     pub fn has_room(&self, group: &str) -> bool {
-        let words = self.words.load(Ordering::Acquire);
-        let of_group = || self.of_group(group).iter().map(|(_, set)| set.word_count()).sum::<usize>();
-        words < GROUP_WORDS_MAX || words < WORDS_MAX && of_group() < GROUP_WORDS_MAX
+        self.owed.has_room(group)
     }
 
     pub fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<Arc<OffsetSet>> {
-        if self.is_empty() { None } else { self.queues.read().get(group, topic, queue_id).cloned() }
+        self.owed.get(group, topic, queue_id)
     }
 
     /// Returns the queues in which a consumer group has deferred messages, sorted by topic and queue id.
     pub(crate) fn of_group(&self, group: &str) -> Vec<(PopQueue, Arc<OffsetSet>)> {
-        let queues = self.queues.read();
-        let all = queues.values_of_group(group).into_iter();
-        all.map(|(topic, queue_id, set)| (PopQueue::new(group, topic, queue_id), set.clone())).collect()
+        self.owed.of_group(group)
     }
 
     /// Returns the number of deferred messages that a consumer group has.
     pub fn count_of(&self, group: &str) -> u64 {
-        self.of_group(group).iter().map(|(_, set)| set.count_in(0..u64::MAX)).sum()
+        self.owed.count_of(group)
     }
 
     /// Returns the sorted names of the consumer groups that have deferred messages.
     pub(crate) fn groups(&self) -> Vec<String> {
-        let mut groups: Vec<_> = self.queues.read().groups().cloned().collect();
-        groups.sort_unstable();
-        groups
+        self.owed.groups()
     }
 
     pub(super) fn forget_topic(&self, topic: &str) {
-        self.change_all(|queues| queues.remove_topic(topic));
+        self.owed.change_all(|queues| queues.remove_topic(topic));
+        self.undecided.0.change_all(|queues| queues.remove_topic(topic));
     }
 
     pub(super) fn forget_group(&self, group: &str) {
-        self.change_all(|queues| queues.remove_group(group));
+        self.owed.change_all(|queues| queues.remove_group(group));
+        self.undecided.0.change_all(|queues| queues.remove_group(group));
     }
 
-    fn change_all(&self, change: impl FnOnce(&mut QueueMap<Arc<OffsetSet>>)) {
-        let mut queues = self.queues.write();
-        change(&mut queues);
-        self.words.store(queues.all().map(|(.., set)| set.word_count()).sum(), Ordering::Release);
-    }
-
-    fn change_queue(&self, queue: &PopQueue, change: impl FnOnce(&mut OffsetSet)) {
-        let (group, topic, queue_id) = queue.key();
-        let mut queues = self.queues.write();
-        let mut set = queues.get_mut(group, topic, queue_id).map(std::mem::take).unwrap_or_default();
-        let others = self.words.load(Ordering::Acquire) - set.word_count();
-        change(Arc::make_mut(&mut set));
-        self.words.store(others + set.word_count(), Ordering::Release);
-        match set.word_count() {
-            0 => queues.remove_value_if(group, topic, queue_id, |_| true),
-            _ => queues.insert(group, topic, queue_id, set),
-        }
+    fn add(&self, queue: &PopQueue, offsets: &[u64]) {
+        self.owed.insert(queue, offsets);
+        self.undecided.0.remove(queue, offsets);
     }
 }
 
@@ -132,26 +159,35 @@ impl Table for Deferred {
     const IMAGE_VERSION: u8 = 1;
     type Command = DeferredCommand;
     type Outcome = ();
-    type Image = Vec<(PopQueue, OffsetSet)>;
+    type Image = QueueSetsImage;
 
-    fn level(_: &DeferredCommand) -> FeatureLevel {
-        DEPLOYMENT_FEATURE_LEVEL
+    fn level(command: &DeferredCommand) -> FeatureLevel {
+        use DeferredCommand::*;
+        match command {
+            Add { .. } | Remove { .. } | RemoveRange { .. } => DEPLOYMENT_FEATURE_LEVEL,
+            AddUndecided { .. } | Settle { .. } | ForgetUndecided { .. } => UNDECIDED_FEATURE_LEVEL,
+        }
     }
 
     fn apply(&self, command: DeferredCommand) -> Result<(), StoreError> {
+        let undecided = &self.undecided.0;
         match command {
             // The topic was deleted while the command was in flight.
-            DeferredCommand::Add { queue, .. }
+            DeferredCommand::Add { queue, .. } | DeferredCommand::AddUndecided { queue, .. }
                 if !self.topics.has(&queue.topic) && !is_light_queue(&queue.topic) => {}
-            DeferredCommand::Add { queue, offsets } => {
-                self.change_queue(&queue, |set| offsets.into_iter().for_each(|offset| set.insert(offset)));
+            DeferredCommand::Add { queue, offsets } => self.add(&queue, &offsets),
+            DeferredCommand::Remove { queue, offsets } => self.owed.remove(&queue, &offsets),
+            DeferredCommand::RemoveRange { queue, offsets } => self.owed.remove_range(&queue, &offsets),
+            DeferredCommand::AddUndecided { queue, mut offsets } => {
+                offsets.retain(|offset| !self.owed.contains(&queue, *offset));
+                undecided.insert(&queue, &offsets);
             }
-            DeferredCommand::Remove { queue, offsets } => {
-                self.change_queue(&queue, |set| offsets.into_iter().for_each(|offset| set.remove(offset)));
+            DeferredCommand::Settle { queue, mut wanted, unwanted } => {
+                wanted.retain(|offset| undecided.contains(&queue, *offset));
+                self.add(&queue, &wanted);
+                undecided.remove(&queue, &unwanted);
             }
-            DeferredCommand::RemoveRange { queue, offsets } => {
-                self.change_queue(&queue, |set| set.remove_range(&offsets));
-            }
+            DeferredCommand::ForgetUndecided { queue, offsets } => undecided.remove_range(&queue, &offsets),
         }
         Ok(())
     }
@@ -161,20 +197,95 @@ impl Table for Deferred {
     }
 
     fn capture_image(&self) -> impl FnOnce() -> Self::Image + Send + Sync + 'static {
-        let queues = self.queues.read().clone();
-        move || {
-            let all = queues.all();
-            all.map(|(group, topic, id, set)| (PopQueue::new(group, topic, id), (**set).clone())).collect()
-        }
+        self.owed.capture_image()
     }
 
     fn restore(&self, image: Self::Image) -> Result<(), StoreError> {
-        self.change_all(|queues| {
-            *queues = QueueMap::default();
-            for (queue, set) in image {
-                queues.insert(&queue.group, &queue.topic, queue.queue_id, Arc::new(set));
-            }
-        });
+        self.owed.restore(image);
         Ok(())
+    }
+}
+
+/// The undecided messages. They have an image of their own, so that earlier releases can read that of [`Deferred`], and limits
+/// of their own, so that they take no room from messages that are owed.
+#[derive(Debug, Default)]
+pub struct Undecided(QueueSets);
+
+impl Undecided {
+    pub(crate) fn usage(&self) -> (usize, usize) {
+        self.0.usage()
+    }
+
+    pub(crate) fn has_room(&self, group: &str) -> bool {
+        self.0.has_room(group)
+    }
+
+    pub(crate) fn of_group(&self, group: &str) -> Vec<(PopQueue, Arc<OffsetSet>)> {
+        self.0.of_group(group)
+    }
+
+    pub fn count_of(&self, group: &str) -> u64 {
+        self.0.count_of(group)
+    }
+
+    pub(crate) fn groups(&self) -> Vec<String> {
+        self.0.groups()
+    }
+}
+
+impl Table for Undecided {
+    const ID: u8 = 41;
+    const NAME: &'static str = "undecided messages";
+    const IMAGE_VERSION: u8 = 1;
+    type Command = NoCommand;
+    type Outcome = ();
+    type Image = QueueSetsImage;
+
+    fn level(command: &NoCommand) -> FeatureLevel {
+        match *command {}
+    }
+
+    fn apply(&self, command: NoCommand) -> Result<(), StoreError> {
+        match command {}
+    }
+
+    fn has_image(&self) -> bool {
+        self.0.word_count() > 0
+    }
+
+    fn capture_image(&self) -> impl FnOnce() -> Self::Image + Send + Sync + 'static {
+        self.0.capture_image()
+    }
+
+    fn restore(&self, image: Self::Image) -> Result<(), StoreError> {
+        self.0.restore(image);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{State, Topic, TopicCommand};
+
+    #[test]
+    fn settlement_defers_only_what_is_still_undecided() {
+        let state = State::default();
+        state.topics.apply(TopicCommand::Put(Topic::new("t", 1, 6))).unwrap();
+        let queue = || PopQueue::new("g", "t", 0);
+        let offsets_after = |command| {
+            state.deferred.apply(command).unwrap();
+            [&state.deferred.owed, &state.deferred.undecided.0]
+                .map(|sets| Vec::from_iter(sets.get("g", "t", 0).unwrap_or_default().within(0..u64::MAX)))
+        };
+        offsets_after(DeferredCommand::Add { queue: queue(), offsets: vec![1] });
+        let added = DeferredCommand::AddUndecided { queue: queue(), offsets: vec![1, 2, 3, 4, 5, 70] };
+        assert_eq!(offsets_after(added), [vec![1], vec![2, 3, 4, 5, 70]]);
+        offsets_after(DeferredCommand::Add { queue: queue(), offsets: vec![2, 3] });
+        offsets_after(DeferredCommand::Remove { queue: queue(), offsets: vec![3] });
+        let settled = DeferredCommand::Settle { queue: queue(), wanted: vec![3, 4], unwanted: vec![1, 2, 5] };
+        assert_eq!(offsets_after(settled), [vec![1, 2, 4], vec![70]]);
+        let forgotten = DeferredCommand::ForgetUndecided { queue: queue(), offsets: 0..100 };
+        assert_eq!(offsets_after(forgotten), [vec![1, 2, 4], vec![]]);
     }
 }

@@ -365,6 +365,28 @@ fn changes() -> Vec<(&'static str, Change)> {
                 offsets: 64..128,
             }),
         ),
+        (
+            "messages left undecided",
+            change::<Deferred>(DeferredCommand::AddUndecided {
+                queue: PopQueue::new("g", "t", 3),
+                offsets: vec![4, 5, 6],
+            }),
+        ),
+        (
+            "undecided messages settled",
+            change::<Deferred>(DeferredCommand::Settle {
+                queue: PopQueue::new("g", "t", 3),
+                wanted: vec![1],
+                unwanted: vec![4],
+            }),
+        ),
+        (
+            "undecided messages forgotten",
+            change::<Deferred>(DeferredCommand::ForgetUndecided {
+                queue: PopQueue::new("g", "t", 3),
+                offsets: 0..6,
+            }),
+        ),
         ("floors removed", change::<ResetFloors>(FloorCommand::Remove(sample_commits()))),
         ("floors set", change::<ResetFloors>(FloorCommand::Set(sample_commits()))),
         ("deployment added", change::<Deployments>(NamedCommand::Add { value: sample_deployment(), max: 9 })),
@@ -661,6 +683,7 @@ fn golden_file_contains_every_kind_of_command() {
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();
     seen.entry(ChildOffsets::ID).or_default();
+    seen.entry(Undecided::ID).or_default();
     let with_images: Vec<_> = seen.into_keys().filter(|table| *table != Removals::ID).collect();
     assert_eq!(images(), with_images[..5], "what earlier releases do not know is left out until it is used");
     for (_, change) in changes() {

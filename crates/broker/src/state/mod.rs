@@ -31,7 +31,7 @@
 //! | [`Barriers`] | 24 | the changes of topics' queues for which orderly consumers wait |
 //! | [`Handover`] | 25 | the last steps of a broker group that is being retired |
 //! | [`Journal`] | 26 | the changes for the whole cluster at feature level 9, and how far this broker group has followed them |
-//! | [`Deferred`] | 27 | the messages that consumers have passed over although their consumer group is owed them |
+//! | [`Deferred`] | 27, 41 | the messages that consumers have passed over although their consumer group is owed them |
 //! | [`ResetFloors`] | 28 | the offsets to which consumer groups were reset last |
 //! | [`Deployments`] | 29 | the consumer groups whose consumers disagree or are drained |
 //! | [`Lanes`] | 31 | the rules of lanes, with the positions from which they apply |
@@ -94,6 +94,7 @@ mod past_barriers;
 pub mod perm;
 mod pops;
 mod producer_keys;
+mod queue_sets;
 mod recalls;
 mod recent_deletions;
 mod record_set;
@@ -133,8 +134,11 @@ pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
 pub use child_offsets::{ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
-pub(crate) use deferred::{DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, LIGHT_DEFERRAL_FEATURE_LEVEL};
-pub use deferred::{Deferred, DeferredCommand};
+pub(crate) use deferred::{
+    DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferrals, LIGHT_DEFERRAL_FEATURE_LEVEL,
+    UNDECIDED_FEATURE_LEVEL,
+};
+pub use deferred::{Deferred, DeferredCommand, Undecided};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
 pub use deployments::{ContestedFilter, Departure, Deployment, Deployments};
 pub use events::{EventList, Events, HISTORY_FEATURE_LEVEL, Incident};
@@ -377,6 +381,7 @@ impl State {
             .with(self.awaited_readers.clone())
             .with(self.broadcast_places.clone())
             .with(self.past_barriers.clone())
+            .with(self.deferred.undecided.clone())
     }
 }
 

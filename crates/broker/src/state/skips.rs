@@ -1,5 +1,4 @@
-//! The table that tells how consumer groups got past messages without consuming them. Timelines read it, and lanes take the last
-//! filters of an absent base group from it. It can forget anything, so a missing filter has to match every message.
+//! The table that tells how consumer groups got past messages without consuming them. Only timelines read it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -96,24 +95,6 @@ impl ReadingHistory {
             ReadingStep::Jumps(_) => None,
         });
         latest.unwrap_or(&self.filters)
-    }
-
-    /// Returns the latest filters, and the earlier ones back to those with which the consumer group has last moved on. A version
-    /// that has only registered, or was the last to stop, thus replaces no other. `committed` has an offset for each queue.
-    pub(crate) fn unreplaced_filters(&self, committed: &[u64]) -> Vec<&FilterTexts> {
-        let mut found = Vec::new();
-        let mut had_read = true;
-        for recorded in self.steps.iter().rev() {
-            let ReadingStep::Filters { filters, cursors } = &recorded.step else { continue };
-            found.push(filters);
-            let fetched: BTreeMap<_, _> = cursors.iter().map(|(id, offsets)| (*id, offsets.end)).collect();
-            if (0..).zip(committed).any(|(id, offset)| *offset > fetched.get(&id).copied().unwrap_or(0)) {
-                return found;
-            }
-            had_read = !cursors.is_empty();
-        }
-        found.extend(had_read.then_some(&self.filters));
-        found
     }
 
     fn push(&mut self, step: RecordedStep) {

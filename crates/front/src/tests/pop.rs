@@ -11,6 +11,7 @@ mod children;
 mod deployments;
 mod full_disk;
 mod lanes;
+mod leftovers;
 mod priorities;
 mod retries;
 

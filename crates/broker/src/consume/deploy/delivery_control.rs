@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use raftmq_message::topic::retry_topic;
 
-use super::other_filters::{OtherFilter, OtherFilterCache, last_filters};
+use super::leftovers::Leftovers;
+use super::other_filters::{OtherFilter, OtherFilterCache};
 use super::pace::Pace;
 use super::read_policy::{OtherFilters, ReadPolicy, RetryFilter, Verdict};
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
@@ -14,7 +15,10 @@ use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::popped_topic;
 use crate::replica::Replica;
-use crate::state::{DEPLOYMENT_FEATURE_LEVEL, LIGHT_DEFERRAL_FEATURE_LEVEL, LaneSet, SubscriptionGroup};
+use crate::state::{
+    DEPLOYMENT_FEATURE_LEVEL, LIGHT_DEFERRAL_FEATURE_LEVEL, LaneSet, SubscriptionGroup,
+    UNDECIDED_FEATURE_LEVEL,
+};
 
 /// One reader in one queue.
 #[derive(Clone, Copy)]
@@ -186,9 +190,38 @@ impl DeliveryControl {
         own.map(|other_filter| other_filter.filter.clone()).collect()
     }
 
-    /// Returns the filters that stand in for a base group's consumers while these have been away since before its first lane.
-    pub(crate) fn last_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
-        last_filters(self.replica.state(), &self.filters, group, topic)
+    /// Returns the rule for the messages of a member that no filter matches; `None` if it may skip them. `list` has the
+    /// [filters](Self::other_filters) that count for that member.
+    pub(crate) fn leftovers(
+        &self,
+        lane_set: &LaneSet,
+        member: &str,
+        topic: &str,
+        list: &[OtherFilter],
+    ) -> Option<Leftovers> {
+        let state = self.replica.state();
+        let base = &lane_set.base;
+        let has_begun = state.offsets.has_begun(base, topic);
+        // A test environment can read a topic for good that production never reads.
+        if !has_begun && lane_set.sharers().all(|sharer| sharer != member) {
+            return None;
+        }
+        let mut of_base =
+            list.iter().filter(|other| other.relative.as_deref().unwrap_or(member) == base).peekable();
+        let has_unknown_filter = has_begun && of_base.peek().is_none();
+        let has_room = self.replica.group().feature_level() >= UNDECIDED_FEATURE_LEVEL
+            && state.deferred.undecided.has_room(member);
+        // The base group's own messages have to stay in its lag while it has consumers of which nothing is known.
+        let verdict = if has_unknown_filter && (member == base || !has_room) {
+            self.deferral(member)
+        } else {
+            has_room.then_some(Verdict::LeaveUndecided)?
+        };
+        Some(Leftovers {
+            base: base.clone(),
+            are_offsets_final: of_base.any(OtherFilter::is_current),
+            verdict,
+        })
     }
 
     /// Returns true if another member of a lane set subscribes to a topic, and so may want this member's messages there.
@@ -213,15 +246,19 @@ impl DeliveryControl {
             return ReadPolicy::default();
         }
         let list = self.other_filters(&group.name, topic);
-        if list.iter().all(|other_filter| other_filter.filter == *own) {
+        let is_child = kind.is_lite_or_light();
+        let lane_set = self.replica.state().lanes.lane_set_of(&group.name);
+        let leftovers = lane_set
+            .filter(|lane_set| lane_set.base != group.name && !is_child)
+            .and_then(|lane_set| self.leftovers(&lane_set, &group.name, topic, &list));
+        if leftovers.is_none() && list.iter().all(|other_filter| other_filter.filter == *own) {
             return ReadPolicy::default();
         }
-        // The readers of children keep the order, so they wait wherever there is a consumer to wait for.
-        let is_child = kind.is_lite_or_light();
         let deferral = self.deferral(&group.name);
         let other_filters = OtherFilters {
             list,
             registered: registered.cloned(),
+            // The readers of children keep the order, so they wait wherever there is a consumer to wait for.
             of_running: if is_child || !may_retry { Verdict::Wait } else { deferral },
             of_absent: match kind {
                 QueueKind::LiteTopic => Verdict::Wait,
@@ -235,6 +272,7 @@ impl DeliveryControl {
             },
             // A stand-in also matches messages that no consumer would ever take, so waiting for one could last for good.
             of_stand_in: if is_child { Verdict::Wait } else { deferral },
+            leftovers,
         };
         ReadPolicy { other_filters: Some(other_filters), ..ReadPolicy::default() }
     }

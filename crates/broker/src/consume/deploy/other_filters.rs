@@ -26,8 +26,7 @@ pub(crate) enum Presence {
     Running,
     /// The last consumer with the filter has left at this physical offset. The filter counts for the earlier messages.
     Departed(u64),
-    /// The filter takes the place of those that the table of deployments lacks. Either it had no room for them, or they are those of
-    /// a base group whose consumers have been away since before its first lane.
+    /// The filter matches everything, in place of filters for which the table of deployments has no room.
     StandIn,
 }
 
@@ -118,17 +117,7 @@ impl OtherFilterCache {
         }
         let mut other_filters = Vec::new();
         for (member, variants) in members.iter().zip(&sources.variants) {
-            let mut own = filters_of(state, filters, member, topic, variants.as_deref().unwrap_or_default());
-            let is_base = lane_set.as_ref().is_some_and(|lane_set| lane_set.base == *member);
-            if is_base && *member != group {
-                let has_consumers = variants.is_some();
-                let is_unrecorded = own.is_empty() || !has_consumers && have_all_departed(state, member);
-                if is_unrecorded && may_return(state, member, topic, has_consumers) {
-                    let stand_in =
-                        |filter| OtherFilter { filter, presence: Presence::StandIn, relative: None };
-                    own.extend(last_filters(state, filters, member, topic).into_iter().map(stand_in));
-                }
-            }
+            let own = filters_of(state, filters, member, topic, variants.as_deref().unwrap_or_default());
             let relative: Option<Arc<str>> = (*member != group).then(|| (*member).into());
             other_filters.extend(
                 own.into_iter()
@@ -148,37 +137,6 @@ impl Lists {
         }
         &mut self.by_group_and_topic
     }
-}
-
-fn have_all_departed(state: &State, group: &str) -> bool {
-    state
-        .deployments
-        .get(group)
-        .is_some_and(|known| known.filters.iter().all(|filter| filter.departure.is_some()))
-}
-
-/// Returns true if a consumer group may have absent consumers of a topic, which need not have committed yet.
-fn may_return(state: &State, group: &str, topic: &str, has_consumers: bool) -> bool {
-    let has_subscribed = || {
-        state.awaited_readers.has_subscriber(group, topic)
-            || !state.offsets.skips.history(group, topic).latest_filters().is_empty()
-    };
-    state.offsets.has_begun(group, topic) || !has_consumers && has_subscribed()
-}
-
-/// Returns the filters with which a consumer group has last subscribed to a topic. If the log lacks one, the result matches everything.
-pub(super) fn last_filters(state: &State, filters: &FilterCache, group: &str, topic: &str) -> Vec<Filter> {
-    let history = state.offsets.skips.history(group, topic);
-    let queues = state.topics.get(topic).map_or(0, |known| known.queues());
-    let committed: Vec<_> = (0..queues).map(|id| state.offsets.get(group, topic, id).unwrap_or(0)).collect();
-    let versions = history.unreplaced_filters(&committed);
-    if versions.iter().any(|texts| texts.is_empty()) {
-        return vec![Filter::All];
-    }
-    BTreeSet::from_iter(versions.into_iter().flatten())
-        .into_iter()
-        .map(|(kind, expression)| filters.parse(expression, Some(kind)).unwrap_or(Filter::All))
-        .collect()
 }
 
 /// Returns each filter of one consumer group in a topic once.

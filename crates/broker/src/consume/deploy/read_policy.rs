@@ -8,6 +8,7 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 
+use super::leftovers::Leftovers;
 use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
@@ -20,6 +21,8 @@ pub(crate) enum Verdict {
     Take,
     /// The consumer group is not owed the message.
     Pass,
+    /// The reader goes on, and the base group decides later whether the message is owed.
+    LeaveUndecided,
     /// The reader goes on, and the message stays owed.
     Defer,
     /// The reader stops before the message.
@@ -38,9 +41,18 @@ pub(super) struct OtherFilters {
     pub(super) of_absent: Verdict,
     /// The verdict for a message that an unknown filter may match.
     pub(super) of_stand_in: Verdict,
+    /// Set for a lane that may not skip a message just because no filter matches it.
+    pub(super) leftovers: Option<Leftovers>,
 }
 
 impl OtherFilters {
+    /// Returns true if a message with this tags code is certainly not owed.
+    fn exclude(&self, code: i64) -> bool {
+        let excludes =
+            |other_filter: &OtherFilter| other_filter.filter.match_tags_code(code) == TagsCodeMatch::No;
+        self.leftovers.is_none() && self.list.iter().all(excludes)
+    }
+
     fn verdict_of(&self, other_filter: &OtherFilter) -> Verdict {
         match other_filter.presence {
             _ if other_filter.relative.is_some() => self.of_absent,
@@ -130,19 +142,12 @@ impl MessageClassifier<'_> {
 
     /// Returns the verdict that the tags code in a ConsumeQueue unit allows; `None` if the record has to be read.
     pub(crate) fn verdict_by_code(&self, code: i64) -> Option<Verdict> {
-        let is_excluded =
-            |other_filter: &OtherFilter| other_filter.filter.match_tags_code(code) == TagsCodeMatch::No;
         match self.filter.match_tags_code(code) {
             TagsCodeMatch::Yes if self.lane_set.is_none() && self.read_policy.retries.is_none() => {
                 Some(Verdict::Take)
             }
             TagsCodeMatch::No
-                if self
-                    .read_policy
-                    .other_filters
-                    .iter()
-                    .flat_map(|other_filters| &*other_filters.list)
-                    .all(is_excluded) =>
+                if self.read_policy.other_filters.as_ref().is_none_or(|others| others.exclude(code)) =>
             {
                 Some(Verdict::Pass)
             }
@@ -163,9 +168,12 @@ impl MessageClassifier<'_> {
                 .list
                 .iter()
                 .filter(|other_filter| other_filter.wants(self.lane_set, &record, work));
+            let of_leftover = || Some(other_filters.leftovers.as_ref()?.verdict_of(self.state, &record));
             return wanting
                 .map(|other_filter| other_filters.verdict_of(other_filter))
                 .max()
+                .filter(|verdict| *verdict != Verdict::Pass)
+                .or_else(of_leftover)
                 .unwrap_or(Verdict::Pass);
         }
         let Some((retries, otherwise)) = &self.read_policy.retries else { return Verdict::Take };

@@ -9,20 +9,18 @@ use std::ops::Range;
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::dlq_topic;
-use raftmq_raft::{Change, Purpose};
+use raftmq_raft::Purpose;
 
 use super::parts::DeployTaskParts;
 use super::release::Takers;
 use crate::clients::Connection;
-use crate::consume::deploy::{DeliveryControl, OtherFilter};
+use crate::consume::deploy::{DeliveryControl, OtherFilter, Verdict};
 use crate::consume::owed::{MESSAGES_PER_ENTRY_MAX, Retries, topics_of};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
-use crate::state::{
-    Deferred, DeferredCommand, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
-};
+use crate::state::{Deferrals, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops};
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
 pub(super) async fn defer_unread<C: Connection>(
@@ -74,7 +72,7 @@ fn find_owed(
     unread: Range<u64>,
     takers: &Takers,
     delivery_control: &DeliveryControl,
-) -> Result<(Vec<u64>, u64), Error> {
+) -> Result<(Deferrals, u64), Error> {
     let state = retries.replica.state();
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
     let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
@@ -87,13 +85,12 @@ fn find_owed(
     };
     // A message that no known filter matches is passed for good, so the filters of the base group have to be known first.
     if has_ended && !is_retry && unread.start < own_end && !takers.are_complete(state) {
-        return Ok((Vec::new(), unread.start));
+        return Ok((Deferrals::default(), unread.start));
     }
     let other_filters = delivery_control.other_filters(&queue.group, &queue.topic);
-    let is_absent_base = lane_set.as_ref().is_some_and(|lane_set| lane_set.base == queue.group)
-        && other_filters.iter().all(|other_filter| other_filter.relative.is_some());
-    let of_absent_base =
-        if is_absent_base { delivery_control.last_filters(&queue.group, &queue.topic) } else { Vec::new() };
+    let leftovers = lane_set.as_ref().and_then(|lane_set| {
+        delivery_control.leftovers(lane_set, &queue.group, &queue.topic, &other_filters)
+    });
     let is_wanted = |lane_set: &LaneSet, record: &RecordView<'_>| {
         // The owner's own filters count even after their consumers have left, because a rollback brings them back.
         let counts = |other_filter: &&OtherFilter| {
@@ -103,25 +100,33 @@ fn find_owed(
                 .is_none_or(|other| lane_set.counts_filter_of(other, record, &mut 0))
         };
         let counting = other_filters.iter().filter(counts).map(|other_filter| &other_filter.filter);
-        let mut filters = counting.chain(&of_absent_base).chain(takers.filters_of(&queue.topic)).peekable();
+        let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
         filters.peek().is_none() || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
-    let is_owed = |record: RecordView<'_>| match is_retry {
-        true => addressee(&record) == Some(&queue.group),
-        false => lane_set.as_ref().is_some_and(|lane_set| {
-            lane_set.owner_of(&record, &mut 0) == queue.group && is_wanted(lane_set, &record)
-        }),
+    let verdict_of = |record: RecordView<'_>| match &lane_set {
+        _ if is_retry && addressee(&record) == Some(&queue.group) => Verdict::Defer,
+        Some(lane_set) if !is_retry && lane_set.owner_of(&record, &mut 0) == queue.group => {
+            match is_wanted(lane_set, &record) {
+                true => Verdict::Defer,
+                false => {
+                    leftovers.as_ref().map_or(Verdict::Pass, |leftovers| leftovers.verdict_of(state, &record))
+                }
+            }
+        }
+        _ => Verdict::Pass,
     };
     let end =
         own_end.min(unread.start + retries.read_max(queue, unread.start, MESSAGES_PER_ENTRY_MAX) as u64);
-    let mut owed = Vec::new();
+    let mut kept = Deferrals::default();
     for offset in unread.start..end {
         let slice = reader.unexpired_message(offset)?;
-        owed.extend(
-            slice.is_some_and(|slice| RecordView::parse(&slice).is_ok_and(is_owed)).then_some(offset),
-        );
+        match slice.and_then(|slice| RecordView::parse(&slice).ok().map(verdict_of)) {
+            Some(Verdict::Defer | Verdict::Wait) => kept.owed.push(offset),
+            Some(Verdict::LeaveUndecided) => kept.undecided.push(offset),
+            Some(Verdict::Take | Verdict::Pass) | None => {}
+        }
     }
-    Ok((owed, if end < own_end { end } else { unread.end }))
+    Ok((kept, if end < own_end { end } else { unread.end }))
 }
 
 /// Defers the next unread messages of one queue, and moves their owner's cursor beyond them. Returns true if more are left.
@@ -141,7 +146,7 @@ async fn pass_next<C: Connection>(
     let searched = unread.clone();
     let takers = takers.clone();
     let delivery_control = parts.delivery_control.clone();
-    let (offsets, end) = retries
+    let (kept, end) = retries
         .read(move |retries| find_owed(retries, &source, searched, &takers, &delivery_control))
         .await?;
     let mut lock = leadership.lock_copies_and_commits().await;
@@ -152,8 +157,11 @@ async fn pass_next<C: Connection>(
     let lock = lock.lock_leases().await;
     let from = state.pops.cursor(&queue).filter(|_| retries.unread(&queue).start == unread.start);
     let Some(from) = from else { return Ok(false) };
-    let change = Change::new::<Deferred>(&DeferredCommand::Add { queue: queue.clone(), offsets })?
-        .with_command::<Pops>(&PopCommand::pass(queue.clone(), from..end, false))?;
+    let change = kept.into_change(None, queue.clone())?.with_command::<Pops>(&PopCommand::pass(
+        queue.clone(),
+        from..end,
+        false,
+    ))?;
     lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
     // An older commit would make the deploy task hand these messages back again.
     let PopQueue { group, topic, queue_id } = queue;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::defer_unread::{defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
-use super::take_over::{take_dead_letters, take_deferred};
+use super::take_over::{take_dead_letters, take_deferred, take_undecided};
 use crate::clients::Connection;
 use crate::clients::readers::Protocol;
 use crate::consume::deploy::{OtherFilter, Presence};
@@ -273,6 +273,7 @@ pub(super) async fn forget_passed_rules<C: Connection>(
         {
             return Ok(false);
         }
+        Box::pin(take_undecided(parts, leadership, lane, &lane_set.base)).await?;
     }
     let command = LaneCommand::Forget { base: lane_set.base.clone(), before };
     leadership.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)

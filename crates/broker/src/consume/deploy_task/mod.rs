@@ -5,6 +5,7 @@
 //! | `task` | runs the steps in the modules below, and those of `consume/broadcasters.rs`, once a second |
 //! | `watch` | records which consumers disagree or are drained |
 //! | `filters` | decides which filters are recorded, and for how long |
+//! | `settle` | defers or forgets the undecided messages that a base group has passed |
 //! | `release` | delivers deferred messages |
 //! | `lanes` | gives lanes their offsets, ends idle ones, and forgets their old rules |
 //! | `defer_unread` | defers the messages that their owner in a lane set will not read |
@@ -20,6 +21,7 @@ mod inherited;
 mod lanes;
 mod parts;
 mod release;
+mod settle;
 mod take_over;
 mod task;
 mod watch;

@@ -1,4 +1,4 @@
-//! Lets a base group take over what an ended lane still has once its backlog is gone: dead letters and deferred messages.
+//! Lets a base group take over what an ended lane still has once its backlog is gone: dead letters, and deferred and undecided messages.
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::dlq_topic;
@@ -79,6 +79,32 @@ pub(super) async fn take_deferred<C: Connection>(
         };
         let change = Change::new::<Deferred>(&added)?
             .with_command::<Deferred>(&DeferredCommand::Remove { queue, offsets })?;
+        lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
+    }
+}
+
+/// Makes the undecided messages of a lane those of its base group.
+pub(super) async fn take_undecided<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &mut Leadership,
+    lane: &str,
+    base: &str,
+) -> Result<(), Error> {
+    let state = parts.replica.state();
+    loop {
+        let lock = leadership.lock_copies().await;
+        let next = state.deferred.undecided.of_group(lane).pop().filter(|_| state.groups.has(base));
+        let Some((queue, offsets)) = next else { return Ok(()) };
+        let offsets: Vec<_> = offsets.within(0..u64::MAX).take(DEFERRED_PER_COMMAND_MAX).collect();
+        let added = DeferredCommand::AddUndecided {
+            queue: PopQueue::new(base, &queue.topic, queue.queue_id),
+            offsets: offsets.clone(),
+        };
+        let change = Change::new::<Deferred>(&added)?.with_command::<Deferred>(&DeferredCommand::Settle {
+            queue,
+            wanted: Vec::new(),
+            unwanted: offsets,
+        })?;
         lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
     }
 }

@@ -8,6 +8,7 @@ use super::drains::Drains;
 use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
 use super::parts::DeployTaskParts;
 use super::release::Releases;
+use super::settle::settle;
 use super::watch::Watch;
 use crate::clients::Connection;
 use crate::consume::broadcasters::Roster;
@@ -50,6 +51,9 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
                 drains.publish(parts);
+                for group in parts.replica.state().deferred.undecided.groups() {
+                    finish(&group, Box::pin(settle(parts, &leadership, &group)).await);
+                }
                 // A filter that comes and goes during a long round has to be recorded too.
                 for group in releases.groups(parts.replica) {
                     finish(&group, Box::pin(releases.advance(parts, &mut leadership, &group)).await);

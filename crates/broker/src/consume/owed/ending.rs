@@ -111,6 +111,11 @@ impl Retries {
         let GroupTopic { group, topic } = pair;
         self.cancel_waiting(lock, group, Some(topic)).await?;
         self.discard_deferred(lock, group, Some(topic)).await?;
+        let undecided = self.replica.state().deferred.undecided.of_group(group);
+        for (queue, _) in undecided.into_iter().filter(|(queue, _)| queue.topic == topic) {
+            let forgotten = DeferredCommand::ForgetUndecided { queue, offsets: 0..u64::MAX };
+            lock.write(Entry::command::<Deferred>(Purpose::FreeingSpace, &forgotten)?).in_time().await?;
+        }
         let popped = pair.queues(self.replica.state());
         let mut resets: Vec<_> = popped.flat_map(|name| self.ends_of(group, &name)).collect();
         for queue in self.queues_of(group, &retry_topic(group)) {

@@ -37,7 +37,7 @@ use crate::queue::sources::Obstacle;
 use crate::queue::starts::Newcomer;
 use crate::replica::Replica;
 use crate::state::{
-    DeferredCommand, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
+    Deferrals, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
     SubscriptionGroup, Topic, is_child, short_id,
 };
 
@@ -66,7 +66,7 @@ pub(super) struct PlanSources {
 pub(super) struct RoundPlan {
     pub(super) commands: Vec<PopCommand>,
     /// These go into the same change as the commands that pass their messages (*Invariant 17*).
-    pub(super) deferrals: Vec<DeferredCommand>,
+    pub(super) deferrals: Vec<(PopQueue, Deferrals)>,
     pub(super) now_ms: i64,
     /// The orderly and retry queues whose leases this round changes. Their receives look again afterwards.
     pub(super) changed: HashSet<PopQueue>,
@@ -135,10 +135,12 @@ impl RoundPlan {
         true
     }
 
-    fn defer(&mut self, queue: PopQueue, offsets: Vec<u64>) {
-        let bytes = COMMAND_BYTES + queue.group.len() + queue.topic.len() + NUMBER_BYTES * offsets.len();
+    fn defer(&mut self, queue: PopQueue, deferrals: Deferrals) {
+        // Deferred and undecided messages have a command each.
+        let bytes =
+            2 * (COMMAND_BYTES + queue.group.len() + queue.topic.len()) + NUMBER_BYTES * deferrals.len();
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
-        self.deferrals.push(DeferredCommand::Add { queue, offsets });
+        self.deferrals.push((queue, deferrals));
     }
 }
 

@@ -45,7 +45,7 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
 use crate::replica::{ReadRole, Replica};
-use crate::state::{Deferred, DeferredCommand, NEVER, PopQueue, SubscriptionGroup};
+use crate::state::{NEVER, PopQueue, SubscriptionGroup};
 
 /// Pulls that wait for a disk read may exceed the limits on held pulls by this number. This lets consumers with a backlog make
 /// progress even when pulls that wait for new messages have filled the table.
@@ -272,10 +272,10 @@ impl PullService {
         raftmq_world::spawn(async move {
             let ValidPull { group, topic, queue_id, .. } = &held.valid_pull;
             let queue = PopQueue::new(&group.name, &topic.name, *queue_id);
-            let command = DeferredCommand::Add { queue, offsets: std::mem::take(&mut found.deferred) };
+            let deferrals = std::mem::take(&mut found.deferred);
             let replica = pulls.validator.replica.clone();
             let write = async move {
-                let entry = Entry::command::<Deferred>(Purpose::Consumption, &command)?;
+                let entry = Entry::Change(Purpose::Consumption, deferrals.into_change(None, queue)?);
                 Leadership::current(&replica)?.write(entry).in_time().await
             };
             match write.await {

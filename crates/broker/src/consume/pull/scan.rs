@@ -17,7 +17,7 @@ use crate::queue::sources::{
     ArchiveSource, ChildConsumer, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
 use crate::replica::{ReadRole, Replica};
-use crate::state::DEFERRED_PER_COMMAND_MAX;
+use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferrals};
 
 /// A scan makes room for this many runs of records at once, which is enough for most pulls.
 const RESERVED_RUNS_MAX: usize = 64;
@@ -129,8 +129,8 @@ pub(crate) struct ScanResult {
     /// Set if the search has stopped at a message for which the reader has to wait. It is the time after which the reader
     /// should look again.
     pub(crate) held_for: Option<Duration>,
-    /// The offsets that have to be recorded as deferred before the reader learns of `next_offset`.
-    pub(crate) deferred: Vec<u64>,
+    /// The offsets that have to be recorded as deferred or undecided before the reader learns of `next_offset`.
+    pub(crate) deferred: Deferrals,
 }
 
 impl ScanResult {
@@ -146,7 +146,7 @@ impl ScanResult {
             work: 0,
             elapsed: Duration::ZERO,
             held_for: None,
-            deferred: Vec::new(),
+            deferred: Deferrals::default(),
         }
     }
 
@@ -291,8 +291,13 @@ fn collect_messages(
                     found.messages += 1;
                 }
                 Verdict::Take | Verdict::Pass => {}
-                Verdict::Defer if found.deferred.len() == DEFERRED_PER_COMMAND_MAX => return Ok(()),
-                Verdict::Defer => found.deferred.push(offset),
+                Verdict::Defer | Verdict::LeaveUndecided
+                    if found.deferred.len() == DEFERRED_PER_COMMAND_MAX =>
+                {
+                    return Ok(());
+                }
+                Verdict::Defer => found.deferred.owed.push(offset),
+                Verdict::LeaveUndecided => found.deferred.undecided.push(offset),
                 Verdict::Wait => {
                     found.held_for = Some(PULL_PAUSE_MAX);
                     return Ok(());

@@ -4,7 +4,7 @@ use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_IDLE
 
 use raftmq_remoting::body::MessageModel;
 
-use super::deployments::{Puller, change, lag, pop_with};
+use super::deployments::{Puller, change, lag};
 use super::*;
 
 async fn delete(f: &Fixture, name: &str) -> Result<(), String> {
@@ -141,7 +141,11 @@ async fn base_group_keeps_what_only_an_ended_lane_subscribed_to_until_it_subscri
 }
 
 /// Starts a base group G and its lane L, whose consumers subscribe to T with these filters.
-async fn start_lane_set(rule: &str, of_base: &str, of_lane: &str) -> (Fixture, Client, [Puller; 2]) {
+pub(super) async fn start_lane_set(
+    rule: &str,
+    of_base: &str,
+    of_lane: &str,
+) -> (Fixture, Client, [Puller; 2]) {
     let (f, producer) = start_with(&["before"]).await;
     let mut stable = Puller::push(&f, "G", "stable", &[("T", of_base)]).await;
     stable.commit("T", 1).await;
@@ -238,117 +242,6 @@ async fn topic_whose_consumers_are_away_keeps_its_messages_beside_a_narrower_can
     producer.store(&["y", "x"]).await;
     assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["x"]);
     f.wait_until(|f| f.state.deferred.count_of("G") == 1).await;
-    f.stop().await;
-}
-
-/// Returns a number that grows with each recorded filter.
-fn history_bytes(f: &Fixture) -> usize {
-    f.broker.context.broker.table_usages().iter().find(|usage| usage.label == "skip_bytes").unwrap().count
-}
-
-/// Lets G subscribe to T with `paid || refund` and stop. Then starts its lane L, and sends paid, refund and coupon.
-async fn start_lane_of_absent_base(rule: &str, commits: bool) -> (Fixture, Client) {
-    let (f, mut producer) = start_with(&["before"]).await;
-    let broker = &f.broker.context.broker;
-    let mut stable = Puller::push(&f, "G", "stable", &[("T", "paid || refund")]).await;
-    f.wait_until(|f| history_bytes(f) > 0).await;
-    if commits {
-        stable.commit("T", 1).await;
-    }
-    drop(stable);
-    f.wait_until(|_| broker.clients().consumer_ids("G").is_empty()).await;
-    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, rule)]).await.unwrap();
-    producer.store(&["paid", "refund", "coupon"]).await;
-    (f, producer)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lane_defers_exactly_what_its_absent_base_group_has_last_subscribed_to() {
-    for commits in [true, false] {
-        let (f, _) = start_lane_of_absent_base("100%", commits).await;
-        let f = f.restart().await;
-        let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
-        assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 4));
-        canary.commit("T", 4).await;
-        assert_eq!(f.state.deferred.count_of("L"), 1);
-        let mut stable = Puller::push(&f, "G", "stable", &[("T", "paid || refund")]).await;
-        assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["refund"]);
-        f.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn popping_lane_defers_for_its_absent_base_group_without_advice_to_give_that_up() {
-    let (f, mut client) = start_lane_of_absent_base("100%", true).await;
-    let _canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
-    let held = client.pop(PopHeader { consumer_group: "L".into(), ..pop_with("paid", 0) }).await;
-    assert_eq!(bodies(&held), ["paid"]);
-    assert_eq!(f.state.deferred.count_of("L"), 1);
-    assert!(!f.broker.context.broker.has_only_unmatched_deferred("L"));
-    f.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn version_of_a_base_group_replaces_the_earlier_filter_only_by_moving_on() {
-    for (committed, deferred) in [(1, 1), (2, 0)] {
-        let (f, mut producer) = start_with(&["paid", "paid"]).await;
-        for (filter, offset) in [("paid || refund", 1), ("paid", committed)] {
-            let before = history_bytes(&f);
-            let mut version = Puller::push(&f, "G", "stable", &[("T", filter)]).await;
-            f.wait_until(|f| history_bytes(f) > before).await;
-            version.commit("T", offset).await;
-            drop(version);
-            f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").is_empty()).await;
-        }
-        change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
-        producer.store(&["refund", "coupon"]).await;
-        let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
-        assert_eq!(canary.pull("T", 2, 0).await, (vec![], 4));
-        assert_eq!(f.state.deferred.count_of("L"), deferred);
-        f.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn broadcaster_does_not_replace_the_filter_of_an_absent_base_group() {
-    let (f, mut client) = start_lane_of_absent_base("100%", true).await;
-    let data =
-        ConsumerData { message_model: MessageModel::Broadcasting, ..consumer("G", &[("T", "paid", 1)]) };
-    client.call_ok(heartbeat("screen", data)).await;
-    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
-    f.wait_until(|f| f.state.deployments.has("L")).await;
-    assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 4));
-    assert_eq!(f.state.deferred.count_of("L"), 1);
-    f.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn base_group_keeps_only_what_it_has_last_subscribed_to_in_a_topic_that_it_does_not_read() {
-    let (f, _) = start_lane_of_absent_base("0%", true).await;
-    let _elsewhere = Puller::push(&f, "G", "elsewhere", &[("U", "*")]).await;
-    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
-    assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["paid"]);
-    f.wait_until(|f| f.state.deferred.count_of("G") == 1).await;
-    assert!(f.state.deferred.get("G", "T", 0).unwrap().contains(2));
-    f.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn filters_of_a_base_group_that_has_stopped_during_a_deployment_count_for_a_later_lane() {
-    let (f, mut producer) = start_with(&["before"]).await;
-    let mut old = Puller::push(&f, "G", "old", &[("T", "refund")]).await;
-    f.wait_until(|f| history_bytes(f) > 0).await;
-    old.commit("T", 0).await;
-    let new = Puller::push(&f, "G", "new", &[("T", "refund || gift")]).await;
-    f.wait_until(|f| f.state.deployments.has("G")).await;
-    drop((old, new));
-    f.wait_until(|f| f.state.deployments.get("G").unwrap().filters.iter().all(|own| own.departure.is_some()))
-        .await;
-    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
-    producer.store(&["refund", "coupon"]).await;
-    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
-    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 3));
-    assert_eq!(f.state.deferred.count_of("L"), 1);
     f.stop().await;
 }
 

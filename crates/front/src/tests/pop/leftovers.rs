@@ -1,0 +1,239 @@
+//! Tests that a lane skips nothing that its base group turns out to want, and that it keeps nothing else.
+
+use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
+use raftmq_remoting::body::MessageModel;
+
+use super::deployments::{Puller, change, lag, pop_with};
+use super::lanes::start_lane_set;
+use super::*;
+
+fn undecided(f: &Fixture) -> u64 {
+    ["G", "L"].iter().map(|group| f.state.deferred.undecided.count_of(group)).sum()
+}
+
+async fn stop(f: &Fixture, consumers: impl Sized) {
+    drop(consumers);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").is_empty()).await;
+}
+
+/// Creates the lane L of G, and sends paid, refund and coupon.
+async fn start_lane(f: &Fixture, rule: &str) {
+    change(f, "L", &[(LANE_BASE, "G"), (LANE_RULE, rule)]).await.unwrap();
+    f.client().await.store(&["paid", "refund", "coupon"]).await;
+}
+
+/// Lets G consume the first message of T with the filter `paid` and stop, before its lane begins.
+async fn start_lane_of_stopped_base(rule: &str) -> Fixture {
+    let (f, _) = start_with(&["before"]).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("T", "paid")]).await;
+    stable.commit("T", 1).await;
+    stop(&f, stable).await;
+    start_lane(&f, rule).await;
+    f
+}
+
+/// Lets a canary with the filter `paid` consume the three messages of its lane. It has to leave the other two undecided.
+async fn run_canary(f: &Fixture) -> Puller {
+    let mut canary = Puller::push(f, "L", "canary", &[("T", "paid")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 4));
+    canary.commit("T", 4).await;
+    assert_eq!((undecided(f), f.state.deferred.count_of("L")), (2, 0));
+    canary
+}
+
+/// Lets G return with the filter `paid || refund`, and requires that it gets the refund and that the coupon is given up.
+async fn require_refund_for_base(f: &Fixture) {
+    let mut returned = Puller::push(f, "G", "returned", &[("T", "paid || refund")]).await;
+    returned.commit("T", 4).await;
+    assert_eq!(returned.collect("%RETRY%G", 0, 1).await, ["refund"]);
+    f.wait_until(|f| ["G", "L"].map(|group| f.state.deferred.count_of(group)) == [0, 0]).await;
+    assert_eq!(undecided(f), 0);
+    assert_eq!(returned.pull("%RETRY%G", 1, 0).await, (vec![], 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_stopped_before_its_lane_began_returns_with_a_wider_filter() {
+    let f = start_lane_of_stopped_base("100%").await;
+    drop(run_canary(&f).await);
+    let f = f.restart().await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_stopped_beside_its_lane_returns_with_a_wider_filter() {
+    let (f, mut producer, sides) = start_lane_set("100%", "paid", "paid").await;
+    stop(&f, sides).await;
+    producer.store(&["paid", "refund", "coupon"]).await;
+    let _canary = run_canary(&f).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_has_never_run_gets_what_its_lane_has_left() {
+    let (f, _) = start_with(&["before"]).await;
+    start_lane(&f, "100%").await;
+    let _canary = run_canary(&f).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_runs_but_is_behind_gets_a_wider_filter() {
+    let (f, mut producer, [stable, canary]) = start_lane_set("100%", "paid", "paid").await;
+    drop(canary);
+    producer.store(&["paid", "refund", "coupon"]).await;
+    let _canary = run_canary(&f).await;
+    stop(&f, stable).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_has_dropped_a_topic_for_a_while_gets_what_its_lane_has_left() {
+    let (f, mut producer, sides) = start_lane_set("100%", "paid || refund", "paid").await;
+    stop(&f, sides).await;
+    let rolled_back = Puller::push(&f, "G", "rolled-back", &[("U", "*")]).await;
+    f.wait_until(|f| f.state.deployments.get("G").unwrap().filters.iter().any(|own| own.departure.is_some()))
+        .await;
+    producer.store(&["paid", "refund", "coupon"]).await;
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(4)).await;
+    let _canary = run_canary(&f).await;
+    stop(&f, rolled_back).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn version_that_only_registers_gives_up_nothing() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let _canary = run_canary(&f).await;
+    let mut mistaken = Puller::push(&f, "G", "mistaken", &[("T", "typo")]).await;
+    f.wait_until(|f| f.state.deployments.has("G")).await;
+    assert_eq!(mistaken.pull("%RETRY%G", 0, 2000).await, (vec![], 0));
+    assert_eq!(undecided(&f), 2);
+    stop(&f, mistaken).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lane_keeps_nothing_that_its_base_group_has_passed() {
+    let (f, mut producer, [mut stable, mut canary]) = start_lane_set("100%", "paid", "paid").await;
+    producer.store(&["refund"]).await;
+    stable.commit("T", 2).await;
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(2)).await;
+    stop(&f, stable).await;
+    producer.store(&["refund"]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 3));
+    assert_eq!(undecided(&f), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn popping_lane_keeps_messages_for_a_base_group_that_pops_without_registering() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let _canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+    let mut client = f.client().await;
+    let held = client.pop(PopHeader { consumer_group: "L".into(), ..pop_with("paid", 0) }).await;
+    assert_eq!(bodies(&held), ["paid"]);
+    assert_eq!(undecided(&f), 2);
+    let mut received = Vec::new();
+    for _ in 0..60 {
+        received = client.pop(pop_with("paid || refund", 500)).await;
+        if !received.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(bodies(&received), ["refund"]);
+    assert_eq!((undecided(&f), f.state.deferred.count_of("L")), (0, 0));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcaster_does_not_decide_for_a_stopped_base_group() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let data =
+        ConsumerData { message_model: MessageModel::Broadcasting, ..consumer("G", &[("T", "paid", 1)]) };
+    let mut screen = f.client().await;
+    screen.call_ok(heartbeat("screen", data)).await;
+    let _canary = run_canary(&f).await;
+    stop(&f, screen).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_adds_the_topic_of_its_canary_with_a_wider_filter_gets_the_rest() {
+    let (f, _) = start_with(&["before"]).await;
+    let elsewhere = Puller::push(&f, "G", "elsewhere", &[("U", "*")]).await;
+    start_lane(&f, "0%").await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+    assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["paid"]);
+    assert_eq!((undecided(&f), lag(&f, "G")), (2, 0));
+    stop(&f, elsewhere).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_has_stopped_during_a_deployment_gets_what_a_later_lane_has_left() {
+    let (f, _) = start_with(&["before"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "refund")]).await;
+    old.commit("T", 1).await;
+    let new = Puller::push(&f, "G", "new", &[("T", "refund || gift")]).await;
+    f.wait_until(|f| f.state.deployments.has("G")).await;
+    drop((old, new));
+    f.wait_until(|f| f.state.deployments.get("G").unwrap().filters.iter().all(|own| own.departure.is_some()))
+        .await;
+    start_lane(&f, "100%").await;
+    let _canary = run_canary(&f).await;
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_decides_about_the_messages_of_a_lane_that_has_ended_meanwhile() {
+    let (f, _) = start_with(&["before"]).await;
+    start_lane(&f, "100%").await;
+    drop(run_canary(&f).await);
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    f.wait_until(|f| f.state.lanes.all().is_empty()).await;
+    assert_eq!(f.state.deferred.undecided.count_of("G"), 2);
+    require_refund_for_base(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_that_an_expression_has_selected_stays_in_its_lane() {
+    let f = start_lane_of_stopped_base("TAGS IS NOT NULL").await;
+    let _canary = run_canary(&f).await;
+    let mut returned = Puller::push(&f, "G", "returned", &[("T", "paid || refund")]).await;
+    returned.commit("T", 4).await;
+    f.wait_until(|f| f.state.deferred.count_of("L") == 1).await;
+    assert_eq!(returned.pull("%RETRY%G", 0, 2000).await, (vec![], 0));
+    assert!(f.state.deferred.get("L", "T", 0).unwrap().contains(2));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expression_keeps_nothing_in_a_topic_that_the_base_group_has_never_read() {
+    let (f, _) = start_with(&["before"]).await;
+    start_lane(&f, "TAGS IS NOT NULL").await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 4));
+    assert_eq!(undecided(&f), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_of_the_base_group_to_the_end_skips_what_its_lane_has_left() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let _canary = run_canary(&f).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let end = raftmq_broker::consume::resets::OffsetTarget::End;
+    f.broker.context.broker.resets().reset_group_offsets("G", &topic, None, end, true).await.unwrap();
+    assert_eq!(undecided(&f), 0);
+    f.stop().await;
+}
