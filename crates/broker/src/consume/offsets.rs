@@ -560,10 +560,10 @@ pub(crate) fn split_into_batches(commits: impl Iterator<Item = OffsetCommit>) ->
     split_by_size(commits, |commit| commit.group.len() + commit.topic.len())
 }
 
-/// Splits resets into batches, each of which fits a change that names each queue three times: for its offset, its floor and
-/// its deferred messages.
+/// Splits resets into batches, each of which fits a change that names each queue four times: for its offset, its floor, and
+/// its deferred and undecided messages.
 pub(crate) fn split_resets(resets: impl Iterator<Item = OffsetCommit>) -> Vec<Vec<OffsetCommit>> {
-    split_by_size(resets, |reset| 3 * (reset.group.len() + reset.topic.len() + OFFSET_NUMBERS_BYTES_MAX))
+    split_by_size(resets, |reset| 4 * (reset.group.len() + reset.topic.len() + OFFSET_NUMBERS_BYTES_MAX))
 }
 
 /// Splits items into batches, each of which fits a command. `names_len` returns the length of the names in an item.

@@ -31,7 +31,7 @@ use crate::queue::retry_queues::{GroupTopic, is_retry_queue, popped_topic};
 use crate::replica::Replica;
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, Incident,
-    OffsetCommand, OffsetCommit, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
+    OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
 };
 
 /// mqadmin sends "now" as a time, which it reads a second or two before its request. An older time is one that somebody has
@@ -433,6 +433,9 @@ impl OffsetResetter {
         let mut deferred: Vec<_> = holders.iter().flat_map(|group| state.deferred.of_group(group)).collect();
         deferred.retain(|(queue, _)| is_copied(&queue.topic));
         holders.retain(|_| source != destination);
+        let mut undecided: Vec<_> =
+            holders.iter().flat_map(|group| state.deferred.undecided.of_group(group)).collect();
+        undecided.retain(|(queue, _)| is_copied(&queue.topic));
         let mut carried: Vec<_> = holders.iter().flat_map(|group| self.carried_leases(group)).collect();
         carried.retain(|(queue, _)| is_copied(&queue.topic));
         let retries: Vec<_> =
@@ -451,14 +454,16 @@ impl OffsetResetter {
         for topic in topics {
             self.replica.record_event(Incident::Reset { group: destination.to_owned(), topic });
         }
-        for (queue, deferred) in deferred {
-            let offsets: Vec<_> = deferred.within(0..u64::MAX).collect();
-            for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX) {
-                let queue = PopQueue::new(destination, &queue.topic, queue.queue_id);
-                let command = DeferredCommand::Add { queue, offsets: offsets.to_vec() };
-                leadership.write(Entry::command::<Deferred>(Purpose::Ordinary, &command)?).in_time().await?;
-            }
-        }
+        copy_sets(&leadership, deferred, destination, |queue, offsets| DeferredCommand::Add {
+            queue,
+            offsets,
+        })
+        .await?;
+        copy_sets(&leadership, undecided, destination, |queue, offsets| DeferredCommand::AddUndecided {
+            queue,
+            offsets,
+        })
+        .await?;
         for (queue, offsets) in carried {
             let queue = PopQueue { group: destination.to_owned(), ..queue };
             self.copy_to_retries(&leadership.lock_copies().await, &queue, &offsets).await?;
@@ -523,6 +528,13 @@ impl OffsetResetter {
         (!offsets.is_empty()).then_some(DeferredCommand::RemoveRange { queue, offsets })
     }
 
+    /// Returns the command that forgets the undecided messages which a consumer group meets again after a reset.
+    fn obsolete_undecided(&self, reset: &OffsetCommit) -> Option<DeferredCommand> {
+        let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
+        self.replica.state().deferred.undecided.get(&reset.group, &reset.topic, reset.queue_id)?;
+        Some(DeferredCommand::ForgetUndecided { queue, offsets: reset.offset..u64::MAX })
+    }
+
     /// Writes resets. Fails if the leadership has ended, as newer offsets may have been committed in the next term.
     async fn reset_offsets(
         &self,
@@ -543,7 +555,8 @@ impl OffsetResetter {
         if self.replica.group().feature_level() >= DEPLOYMENT_FEATURE_LEVEL {
             change = change.with_command::<ResetFloors>(&FloorCommand::Set(resets.to_vec()))?;
         }
-        for command in resets.iter().filter_map(|reset| self.obsolete_deferrals(reset)) {
+        let obsolete = |reset| [self.obsolete_deferrals(reset), self.obsolete_undecided(reset)];
+        for command in resets.iter().flat_map(obsolete).flatten() {
             change = change.with_command::<Deferred>(&command)?;
         }
         for of_topic in resets.chunk_by(|one, next| one.topic == next.topic) {
@@ -600,4 +613,22 @@ fn dead_letter_of(
                 .to_owned(),
         )
     })
+}
+
+/// Adds sets of deferred or undecided messages to those of another consumer group.
+async fn copy_sets(
+    leadership: &Leadership,
+    sets: Vec<(PopQueue, Arc<OffsetSet>)>,
+    destination: &str,
+    addition: fn(PopQueue, Vec<u64>) -> DeferredCommand,
+) -> Result<(), Error> {
+    for (queue, set) in sets {
+        let offsets: Vec<_> = set.within(0..u64::MAX).collect();
+        for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX) {
+            let command =
+                addition(PopQueue::new(destination, &queue.topic, queue.queue_id), offsets.to_vec());
+            leadership.write(Entry::command::<Deferred>(Purpose::Ordinary, &command)?).in_time().await?;
+        }
+    }
+    Ok(())
 }

@@ -61,16 +61,18 @@ pub enum DeferredCommand {
     },
 }
 
-/// The offsets of one queue that have to be in this table before their reader goes on.
+/// The changes of this table that a reader needs in one queue before it goes on.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Deferrals {
     pub(crate) owed: Vec<u64>,
     pub(crate) undecided: Vec<u64>,
+    /// These were undecided, but the reader takes them, so nobody else has to.
+    pub(crate) taken: Vec<u64>,
 }
 
 impl Deferrals {
     pub(crate) fn len(&self) -> usize {
-        self.owed.len() + self.undecided.len()
+        self.owed.len() + self.undecided.len() + self.taken.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -79,15 +81,18 @@ impl Deferrals {
 
     /// Returns a change with the commands of `earlier`, and then those that record these offsets.
     pub(crate) fn into_change(self, earlier: Option<Change>, queue: PopQueue) -> Result<Change, ChangeError> {
-        let Self { owed, undecided } = self;
-        let change = Change::append::<Deferred>(
-            earlier,
-            &DeferredCommand::Add { queue: queue.clone(), offsets: owed },
-        )?;
-        if undecided.is_empty() {
-            return Ok(change);
+        let Self { owed, undecided, taken } = self;
+        let added = DeferredCommand::Add { queue: queue.clone(), offsets: owed };
+        let mut change = Change::append::<Deferred>(earlier, &added)?;
+        if !undecided.is_empty() {
+            let marked = DeferredCommand::AddUndecided { queue: queue.clone(), offsets: undecided };
+            change = change.with_command::<Deferred>(&marked)?;
         }
-        change.with_command::<Deferred>(&DeferredCommand::AddUndecided { queue, offsets: undecided })
+        if !taken.is_empty() {
+            let settled = DeferredCommand::Settle { queue, wanted: Vec::new(), unwanted: taken };
+            change = change.with_command::<Deferred>(&settled)?;
+        }
+        Ok(change)
     }
 }
 
@@ -218,6 +223,10 @@ impl Undecided {
 
     pub(crate) fn has_room(&self, group: &str) -> bool {
         self.0.has_room(group)
+    }
+
+    pub(crate) fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<Arc<OffsetSet>> {
+        self.0.get(group, topic, queue_id)
     }
 
     pub(crate) fn of_group(&self, group: &str) -> Vec<(PopQueue, Arc<OffsetSet>)> {

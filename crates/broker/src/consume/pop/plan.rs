@@ -136,9 +136,9 @@ impl RoundPlan {
     }
 
     fn defer(&mut self, queue: PopQueue, deferrals: Deferrals) {
-        // Deferred and undecided messages have a command each.
+        // Each of the three lists can have a command.
         let bytes =
-            2 * (COMMAND_BYTES + queue.group.len() + queue.topic.len()) + NUMBER_BYTES * deferrals.len();
+            3 * (COMMAND_BYTES + queue.group.len() + queue.topic.len()) + NUMBER_BYTES * deferrals.len();
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
         self.deferrals.push((queue, deferrals));
     }

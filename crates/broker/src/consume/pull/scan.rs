@@ -129,7 +129,7 @@ pub(crate) struct ScanResult {
     /// Set if the search has stopped at a message for which the reader has to wait. It is the time after which the reader
     /// should look again.
     pub(crate) held_for: Option<Duration>,
-    /// The offsets that have to be recorded as deferred or undecided before the reader learns of `next_offset`.
+    /// These have to be recorded before the reader learns of `next_offset`.
     pub(crate) deferred: Deferrals,
 }
 
@@ -250,6 +250,12 @@ fn collect_messages(
 ) -> Result<(), Obstacle> {
     let may_be_guarded = !search.denied.is_empty() && !search.kind.is_lite_or_light();
     let is_all_wanted = classifier.takes_all();
+    let QueueSearch { group, topic, queue_id, .. } = *search;
+    // A reader behind its consumer group's offset, or a broadcasting one, does not consume for that group.
+    let undecided = classifier.state.deferred.undecided.get(group, topic, queue_id).filter(|_| {
+        let committed = classifier.state.offsets.get(group, topic, queue_id).unwrap_or(0);
+        search.offset >= committed.cast_signed() && !search.read_policy.ignores_lanes()
+    });
     let mut bytes = 0;
     found.taken.runs.reserve(search.max_messages.min(RESERVED_RUNS_MAX));
     while (found.messages as usize) < search.max_messages && found.next_offset < found.max_offset {
@@ -289,10 +295,13 @@ fn collect_messages(
                 Verdict::Take if source.take(offset, unit, &mut found.taken)? => {
                     bytes += size;
                     found.messages += 1;
+                    if undecided.as_ref().is_some_and(|undecided| undecided.contains(offset)) {
+                        found.deferred.taken.push(offset);
+                    }
                 }
                 Verdict::Take | Verdict::Pass => {}
                 Verdict::Defer | Verdict::LeaveUndecided
-                    if found.deferred.len() == DEFERRED_PER_COMMAND_MAX =>
+                    if found.deferred.len() >= DEFERRED_PER_COMMAND_MAX =>
                 {
                     return Ok(());
                 }

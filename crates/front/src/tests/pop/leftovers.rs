@@ -237,3 +237,59 @@ async fn reset_of_the_base_group_to_the_end_skips_what_its_lane_has_left() {
     assert_eq!(undecided(&f), 0);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn next_version_of_a_canary_takes_an_undecided_message_in_place_of_the_base_group() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec!["paid".into()], 4));
+    canary.commit("T", 2).await;
+    drop(canary);
+    let mut wider = Puller::push(&f, "L", "wider", &[("T", "paid || refund")]).await;
+    assert_eq!(wider.pull("T", 2, 0).await, (vec!["refund".into()], 4));
+    assert_eq!(undecided(&f), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reader_behind_the_offset_of_a_lane_takes_nothing_from_the_base_group() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let _canary = run_canary(&f).await;
+    f.wait_until(|f| f.state.offsets.get("L", "T", 0) == Some(4)).await;
+    let mut tool = Puller::join(&f, "L", "tool", &[("T", "*")]).await;
+    assert_eq!(tool.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    assert_eq!(undecided(&f), 2);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_forgets_the_undecided_messages_that_the_lane_meets_again() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let _canary = run_canary(&f).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let coupon = raftmq_broker::consume::resets::OffsetTarget::Offset(3);
+    f.broker.context.broker.resets().reset_group_offsets("L", &topic, Some(0), coupon, true).await.unwrap();
+    assert_eq!(undecided(&f), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_base_group_gets_the_undecided_messages_of_its_lane() {
+    let f = start_lane_of_stopped_base("100%").await;
+    let _canary = run_canary(&f).await;
+    change(&f, "C", &[]).await.unwrap();
+    let broker = &f.broker.context.broker;
+    broker.copy_offsets(broker.check_offset_copy("G", "C").unwrap(), |_| true).await.unwrap();
+    assert_eq!(f.state.deferred.undecided.count_of("C"), 2);
+    let mut copy = Puller::push(&f, "C", "copy", &[("T", "paid || refund")]).await;
+    let (mut bodies, next) = copy.pull("T", 1, 0).await;
+    if next == 1 {
+        // The first pull only tells the consumer about the new offset.
+        bodies = copy.pull("T", 1, 0).await.0;
+    }
+    assert_eq!(bodies, ["paid", "refund"]);
+    copy.commit("T", 4).await;
+    f.wait_until(|f| f.state.deferred.undecided.count_of("C") == 0).await;
+    assert_eq!((f.state.deferred.count_of("C"), copy.pull("%RETRY%C", 0, 0).await.0), (0, vec![]));
+    f.stop().await;
+}
