@@ -18,6 +18,8 @@ REPLAY_MS = 10_000
 # The broker groups need a moment to agree on their shares of a new limit.
 LIMIT_SETTLE_SECONDS = 4
 LIMIT_SECONDS = 10
+# After a reset, the Go client stops reading some of its queues for this long.
+RESET_PAUSE_MS = 30_000
 
 
 def position_at(at_ms: int) -> str:
@@ -92,6 +94,9 @@ class LimitRate(Event):
         def change(*flags: object) -> None:
             for_each(groups, lambda group: stage.operator.command("group", "change", group, *flags))
 
+        resets = [*stage.history.rewinds, *stage.history.skips]
+        last_reset_ms = min(now_ms(), max((reset.ended_ms for reset in resets), default=0))
+        time.sleep(max(0, last_reset_ms + RESET_PAUSE_MS - now_ms()) / 1000)
         with stage.traffic.stopped():
             change("--paused", "true")
             try:
