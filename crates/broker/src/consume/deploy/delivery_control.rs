@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use raftmq_message::topic::retry_topic;
 
-use super::leftovers::Leftovers;
 use super::other_filters::{OtherFilter, OtherFilterCache};
 use super::pace::Pace;
-use super::read_policy::{OtherFilters, ReadPolicy, RetryFilter, Verdict};
+use super::read_policy::{Leftovers, OtherFilters, ReadPolicy, RetryFilter, Verdict};
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::filter::Filter;

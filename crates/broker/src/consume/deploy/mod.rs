@@ -6,11 +6,9 @@
 //! | `read_policy` | decides for each message whether a reader takes it, passes it, defers it or waits |
 //! | `delivery_control` | builds the read policy of a pull or a pop, and holds readers back |
 //! | `other_filters` | the other filters that count for a reader's consumer group |
-//! | `leftovers` | the messages of a lane set that no known filter matches |
 //! | `pace` | rate limits |
 
 mod delivery_control;
-mod leftovers;
 mod other_filters;
 mod pace;
 mod read_policy;

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 
-use super::leftovers::Leftovers;
 use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
-use crate::state::{LaneSet, State};
+use crate::state::{LaneSet, PopQueue, State};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +26,25 @@ pub(crate) enum Verdict {
     Defer,
     /// The reader stops before the message.
     Wait,
+}
+
+/// The rule for the messages of a lane set that no known filter matches. The base group may still get another filter before it
+/// reaches them, so they can be skipped for good only behind it.
+#[derive(Clone, Debug)]
+pub(crate) struct Leftovers {
+    pub(super) base: String,
+    /// False if no filter of the base group is current. Then the deploy task or unknown consumers have moved its offsets.
+    pub(super) are_offsets_final: bool,
+    /// The verdict for a message that the base group has yet to pass.
+    pub(super) verdict: Verdict,
+}
+
+impl Leftovers {
+    pub(crate) fn verdict_of(&self, state: &State, record: &RecordView<'_>) -> Verdict {
+        let queue = PopQueue::new(&self.base, record.topic(), record.queue_id().cast_unsigned());
+        let passed = state.pops.cursor(&queue).filter(|_| self.are_offsets_final).unwrap_or(0);
+        if record.queue_offset().cast_unsigned() < passed { Verdict::Pass } else { self.verdict }
+    }
 }
 
 /// The other filters that count for one reader.
