@@ -21,7 +21,7 @@ use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{GroupTopic, is_retry_queue, is_retry_queue_of};
 use crate::replica::Replica;
-use crate::state::{Deferred, DeferredCommand, LaneSet, PopQueue, State};
+use crate::state::{Deferred, DeferredCommand, LaneSet, OffsetSet, PopQueue, State};
 
 /// The running consumers of a consumer group that can get retries.
 #[derive(Clone, Default, PartialEq)]
@@ -118,6 +118,19 @@ struct Rejected {
     preferred: BTreeMap<String, Vec<Filter>>,
 }
 
+impl Rejected {
+    /// Begins anew if messages have been deferred among the rejected ones, or if the first choice has other filters.
+    fn review(&mut self, offsets: &OffsetSet, preferred: &BTreeMap<String, Vec<Filter>>) {
+        let count = offsets.count_in(0..self.below);
+        if count > self.count || self.preferred != *preferred {
+            *self = Self { preferred: preferred.clone(), ..Self::default() };
+        } else {
+            // Discarded messages must not hide as many new ones.
+            self.count = count;
+        }
+    }
+}
+
 #[derive(Default)]
 struct Progress {
     takers: Takers,
@@ -210,8 +223,10 @@ impl Progress {
         if takers.is_empty() {
             return Ok(false);
         }
+        let deferred = &parts.replica.state().deferred;
+        self.rejected.retain(|(topic, queue_id), _| deferred.get(holder, topic, *queue_id).is_some());
         let mut has_more = false;
-        for (queue, offsets) in parts.replica.state().deferred.of_group(holder) {
+        for (queue, offsets) in deferred.of_group(holder) {
             let mut preferred = BTreeMap::new();
             let mut end = u64::MAX;
             if let Some(FirstChoice { name, .. }) = in_place_of {
@@ -230,9 +245,7 @@ impl Progress {
                 );
             }
             let rejected = self.rejected.entry((queue.topic.clone(), queue.queue_id)).or_default();
-            if offsets.count_in(0..rejected.below) > rejected.count || rejected.preferred != preferred {
-                *rejected = Rejected { preferred: preferred.clone(), ..Rejected::default() };
-            }
+            rejected.review(&offsets, &preferred);
             let next: Vec<_> = offsets
                 .within(rejected.below..u64::MAX)
                 .take_while(|offset| *offset < end)
@@ -289,4 +302,28 @@ async fn release<C: Connection>(
     let change =
         Change::new::<Deferred>(&DeferredCommand::Remove { queue, offsets: redelivery.done.clone() })?;
     redelivery.write(&lock, parts.replica, Some(change)).await.map(|()| true)
+}
+
+#[cfg(test)]
+mod tests {
+    use raftmq_raft::Table;
+
+    use super::*;
+    use crate::state::{Topic, TopicCommand};
+
+    #[test]
+    fn message_that_is_deferred_after_a_discard_is_looked_at() {
+        let state = State::default();
+        state.topics.apply(TopicCommand::Put(Topic::new("t", 1, 6))).unwrap();
+        let queue = || PopQueue::new("g", "t", 0);
+        let mut rejected = Rejected { below: 10, count: 3, ..Rejected::default() };
+        let mut start_after = |command| {
+            state.deferred.apply(command).unwrap();
+            rejected.review(&state.deferred.get("g", "t", 0).unwrap(), &BTreeMap::new());
+            rejected.below
+        };
+        assert_eq!(start_after(DeferredCommand::Add { queue: queue(), offsets: vec![5, 6, 7] }), 10);
+        assert_eq!(start_after(DeferredCommand::Remove { queue: queue(), offsets: vec![5, 6] }), 10);
+        assert_eq!(start_after(DeferredCommand::Add { queue: queue(), offsets: vec![2] }), 0);
+    }
 }
