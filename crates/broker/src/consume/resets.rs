@@ -31,7 +31,7 @@ use crate::queue::retry_queues::{GroupTopic, is_retry_queue, popped_topic};
 use crate::replica::Replica;
 use crate::state::{
     DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, Incident,
-    OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
+    Mark, OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
 };
 
 /// mqadmin sends "now" as a time, which it reads a second or two before its request. An older time is one that somebody has
@@ -454,16 +454,8 @@ impl OffsetResetter {
         for topic in topics {
             self.replica.record_event(Incident::Reset { group: destination.to_owned(), topic });
         }
-        copy_sets(&leadership, deferred, destination, |queue, offsets| DeferredCommand::Add {
-            queue,
-            offsets,
-        })
-        .await?;
-        copy_sets(&leadership, undecided, destination, |queue, offsets| DeferredCommand::AddUndecided {
-            queue,
-            offsets,
-        })
-        .await?;
+        copy_sets(&leadership, deferred, destination, Mark::Deferred).await?;
+        copy_sets(&leadership, undecided, destination, Mark::Undecided).await?;
         for (queue, offsets) in carried {
             let queue = PopQueue { group: destination.to_owned(), ..queue };
             self.copy_to_retries(&leadership.lock_copies().await, &queue, &offsets).await?;
@@ -620,13 +612,13 @@ async fn copy_sets(
     leadership: &Leadership,
     sets: Vec<(PopQueue, Arc<OffsetSet>)>,
     destination: &str,
-    addition: fn(PopQueue, Vec<u64>) -> DeferredCommand,
+    mark: Mark,
 ) -> Result<(), Error> {
     for (queue, set) in sets {
         let offsets: Vec<_> = set.within(0..u64::MAX).collect();
         for offsets in offsets.chunks(DEFERRED_PER_COMMAND_MAX) {
             let command =
-                addition(PopQueue::new(destination, &queue.topic, queue.queue_id), offsets.to_vec());
+                mark.addition(PopQueue::new(destination, &queue.topic, queue.queue_id), offsets.to_vec());
             leadership.write(Entry::command::<Deferred>(Purpose::Ordinary, &command)?).in_time().await?;
         }
     }

@@ -5,11 +5,11 @@
 //! The table also has the *undecided* messages: those of a lane set that no known filter matches, and that the base group has yet
 //! to pass. They count nowhere, until the deploy task either defers them or forgets them.
 
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use raftmq_message::child::is_light_queue;
-use raftmq_raft::{Change, ChangeError, FeatureLevel, Table};
+use raftmq_raft::{FeatureLevel, Table};
 use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
 
@@ -79,20 +79,37 @@ impl Deferrals {
         self.len() == 0
     }
 
-    /// Returns a change with the commands of `earlier`, and then those that record these offsets.
-    pub(crate) fn into_change(self, earlier: Option<Change>, queue: PopQueue) -> Result<Change, ChangeError> {
+    pub(crate) fn into_commands(self, queue: PopQueue) -> impl Iterator<Item = DeferredCommand> {
         let Self { owed, undecided, taken } = self;
-        let added = DeferredCommand::Add { queue: queue.clone(), offsets: owed };
-        let mut change = Change::append::<Deferred>(earlier, &added)?;
-        if !undecided.is_empty() {
-            let marked = DeferredCommand::AddUndecided { queue: queue.clone(), offsets: undecided };
-            change = change.with_command::<Deferred>(&marked)?;
+        let commands = [
+            (!owed.is_empty()).then(|| Mark::Deferred.addition(queue.clone(), owed)),
+            (!undecided.is_empty()).then(|| Mark::Undecided.addition(queue.clone(), undecided)),
+            (!taken.is_empty()).then(|| Mark::Undecided.removal(queue, taken)),
+        ];
+        commands.into_iter().flatten()
+    }
+}
+
+/// The two states in which this table can have a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    Deferred,
+    Undecided,
+}
+
+impl Mark {
+    pub(crate) fn addition(self, queue: PopQueue, offsets: Vec<u64>) -> DeferredCommand {
+        match self {
+            Self::Deferred => DeferredCommand::Add { queue, offsets },
+            Self::Undecided => DeferredCommand::AddUndecided { queue, offsets },
         }
-        if !taken.is_empty() {
-            let settled = DeferredCommand::Settle { queue, wanted: Vec::new(), unwanted: taken };
-            change = change.with_command::<Deferred>(&settled)?;
+    }
+
+    pub(crate) fn removal(self, queue: PopQueue, offsets: Vec<u64>) -> DeferredCommand {
+        match self {
+            Self::Deferred => DeferredCommand::Remove { queue, offsets },
+            Self::Undecided => DeferredCommand::Settle { queue, wanted: Vec::new(), unwanted: offsets },
         }
-        Ok(change)
     }
 }
 
@@ -107,6 +124,13 @@ pub struct Deferred {
 impl Deferred {
     pub(super) fn new(topics: Arc<Topics>) -> Self {
         Self { topics, owed: QueueSets::default(), undecided: Arc::default() }
+    }
+
+    pub(crate) fn marked(&self, mark: Mark) -> &QueueSets {
+        match mark {
+            Mark::Deferred => &self.owed,
+            Mark::Undecided => &self.undecided,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -144,17 +168,17 @@ impl Deferred {
 
     pub(super) fn forget_topic(&self, topic: &str) {
         self.owed.change_all(|queues| queues.remove_topic(topic));
-        self.undecided.0.change_all(|queues| queues.remove_topic(topic));
+        self.undecided.change_all(|queues| queues.remove_topic(topic));
     }
 
     pub(super) fn forget_group(&self, group: &str) {
         self.owed.change_all(|queues| queues.remove_group(group));
-        self.undecided.0.change_all(|queues| queues.remove_group(group));
+        self.undecided.change_all(|queues| queues.remove_group(group));
     }
 
     fn add(&self, queue: &PopQueue, offsets: &[u64]) {
         self.owed.insert(queue, offsets);
-        self.undecided.0.remove(queue, offsets);
+        self.undecided.remove(queue, offsets);
     }
 }
 
@@ -175,7 +199,7 @@ impl Table for Deferred {
     }
 
     fn apply(&self, command: DeferredCommand) -> Result<(), StoreError> {
-        let undecided = &self.undecided.0;
+        let undecided = &self.undecided;
         match command {
             // The topic was deleted while the command was in flight.
             DeferredCommand::Add { queue, .. } | DeferredCommand::AddUndecided { queue, .. }
@@ -216,29 +240,11 @@ impl Table for Deferred {
 #[derive(Debug, Default)]
 pub struct Undecided(QueueSets);
 
-impl Undecided {
-    pub(crate) fn usage(&self) -> (usize, usize) {
-        self.0.usage()
-    }
+impl Deref for Undecided {
+    type Target = QueueSets;
 
-    pub(crate) fn has_room(&self, group: &str) -> bool {
-        self.0.has_room(group)
-    }
-
-    pub(crate) fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<Arc<OffsetSet>> {
-        self.0.get(group, topic, queue_id)
-    }
-
-    pub(crate) fn of_group(&self, group: &str) -> Vec<(PopQueue, Arc<OffsetSet>)> {
-        self.0.of_group(group)
-    }
-
-    pub fn count_of(&self, group: &str) -> u64 {
-        self.0.count_of(group)
-    }
-
-    pub(crate) fn groups(&self) -> Vec<String> {
-        self.0.groups()
+    fn deref(&self) -> &QueueSets {
+        &self.0
     }
 }
 

@@ -135,7 +135,7 @@ pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
 pub use child_offsets::{ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 pub(crate) use deferred::{
-    DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferrals, LIGHT_DEFERRAL_FEATURE_LEVEL,
+    DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferrals, LIGHT_DEFERRAL_FEATURE_LEVEL, Mark,
     UNDECIDED_FEATURE_LEVEL,
 };
 pub use deferred::{Deferred, DeferredCommand, Undecided};

@@ -145,7 +145,10 @@ impl Pops {
 
     /// Returns the first offset that a group has neither consumed nor popped, if it has begun the queue.
     pub(crate) fn cursor(&self, queue: &PopQueue) -> Option<u64> {
-        let (group, topic, queue_id) = queue.key();
+        self.cursor_in(&queue.group, &queue.topic, queue.queue_id)
+    }
+
+    pub(crate) fn cursor_in(&self, group: &str, topic: &str, queue_id: u32) -> Option<u64> {
         let leases = self.get(group, topic, queue_id);
         leases.map(|leases| leases.next).or_else(|| self.offsets.get(group, topic, queue_id))
     }

@@ -18,7 +18,7 @@ const GROUP_WORDS_MAX: usize = WORDS_MAX / 4;
 pub(super) type QueueSetsImage = Vec<(PopQueue, OffsetSet)>;
 
 #[derive(Debug, Default)]
-pub(super) struct QueueSets {
+pub struct QueueSets {
     queues: RwLock<QueueMap<Arc<OffsetSet>>>,
     /// The number of words in all sets. It lets readers skip the lock while all are empty.
     words: AtomicUsize,
@@ -30,17 +30,17 @@ impl QueueSets {
     }
 
     /// Returns the number of words of all consumer groups, and its limit.
-    pub(super) fn usage(&self) -> (usize, usize) {
+    pub(crate) fn usage(&self) -> (usize, usize) {
         (self.word_count(), WORDS_MAX)
     }
 
-    pub(super) fn has_room(&self, group: &str) -> bool {
+    pub(crate) fn has_room(&self, group: &str) -> bool {
         let words = self.word_count();
         let of_group = || self.of_group(group).iter().map(|(_, set)| set.word_count()).sum::<usize>();
         words < GROUP_WORDS_MAX || words < WORDS_MAX && of_group() < GROUP_WORDS_MAX
     }
 
-    pub(super) fn count_of(&self, group: &str) -> u64 {
+    pub fn count_of(&self, group: &str) -> u64 {
         self.of_group(group).iter().map(|(_, set)| set.count_in(0..u64::MAX)).sum()
     }
 
@@ -48,19 +48,19 @@ impl QueueSets {
         self.get(&queue.group, &queue.topic, queue.queue_id).is_some_and(|set| set.contains(offset))
     }
 
-    pub(super) fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<Arc<OffsetSet>> {
+    pub(crate) fn get(&self, group: &str, topic: &str, queue_id: u32) -> Option<Arc<OffsetSet>> {
         if self.word_count() == 0 { None } else { self.queues.read().get(group, topic, queue_id).cloned() }
     }
 
     /// Returns the sets of a consumer group that are not empty, sorted by topic and queue id.
-    pub(super) fn of_group(&self, group: &str) -> Vec<(PopQueue, Arc<OffsetSet>)> {
+    pub(crate) fn of_group(&self, group: &str) -> Vec<(PopQueue, Arc<OffsetSet>)> {
         let queues = self.queues.read();
         let all = queues.values_of_group(group).into_iter();
         all.map(|(topic, queue_id, set)| (PopQueue::new(group, topic, queue_id), set.clone())).collect()
     }
 
     /// Returns the sorted names of the consumer groups that have offsets here.
-    pub(super) fn groups(&self) -> Vec<String> {
+    pub(crate) fn groups(&self) -> Vec<String> {
         let mut groups: Vec<_> = self.queues.read().groups().cloned().collect();
         groups.sort_unstable();
         groups

@@ -12,7 +12,7 @@ use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
-use crate::state::{LaneSet, PopQueue, State};
+use crate::state::{LaneSet, State};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,7 @@ pub(crate) enum Verdict {
 #[derive(Clone, Debug)]
 pub(crate) struct Leftovers {
     pub(super) base: String,
-    /// False if no filter of the base group is current. Then the deploy task or unknown consumers have moved its offsets.
+    /// False unless the base group reads the topic now, with a known filter. Otherwise the deploy task may have moved its offsets.
     pub(super) are_offsets_final: bool,
     /// The verdict for a message that the base group has yet to pass.
     pub(super) verdict: Verdict,
@@ -41,9 +41,9 @@ pub(crate) struct Leftovers {
 
 impl Leftovers {
     pub(crate) fn verdict_of(&self, state: &State, record: &RecordView<'_>) -> Verdict {
-        let queue = PopQueue::new(&self.base, record.topic(), record.queue_id().cast_unsigned());
-        let passed = state.pops.cursor(&queue).filter(|_| self.are_offsets_final).unwrap_or(0);
-        if record.queue_offset().cast_unsigned() < passed { Verdict::Pass } else { self.verdict }
+        let cursor = || state.pops.cursor_in(&self.base, record.topic(), record.queue_id().cast_unsigned());
+        let is_passed = self.are_offsets_final && Some(record.queue_offset().cast_unsigned()) < cursor();
+        if is_passed { Verdict::Pass } else { self.verdict }
     }
 }
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::dlq_topic;
-use raftmq_raft::Purpose;
+use raftmq_raft::{Change, Purpose};
 
 use super::parts::DeployTaskParts;
 use super::release::Takers;
@@ -20,7 +20,9 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
-use crate::state::{Deferrals, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops};
+use crate::state::{
+    Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
+};
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
 pub(super) async fn defer_unread<C: Connection>(
@@ -157,11 +159,8 @@ async fn pass_next<C: Connection>(
     let lock = lock.lock_leases().await;
     let from = state.pops.cursor(&queue).filter(|_| retries.unread(&queue).start == unread.start);
     let Some(from) = from else { return Ok(false) };
-    let change = kept.into_change(None, queue.clone())?.with_command::<Pops>(&PopCommand::pass(
-        queue.clone(),
-        from..end,
-        false,
-    ))?;
+    let marks = Change::from_commands::<Deferred>(kept.into_commands(queue.clone()))?;
+    let change = Change::append::<Pops>(marks, &PopCommand::pass(queue.clone(), from..end, false))?;
     lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
     // An older commit would make the deploy task hand these messages back again.
     let PopQueue { group, topic, queue_id } = queue;

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::defer_unread::{defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
-use super::take_over::{take_dead_letters, take_deferred, take_undecided};
+use super::take_over::{take_dead_letters, take_marked};
 use crate::clients::Connection;
 use crate::clients::readers::Protocol;
 use crate::consume::deploy::{OtherFilter, Presence};
@@ -23,8 +23,8 @@ use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
 use crate::state::{
-    ContestedFilter, Departure, Deployments, LaneCommand, LaneSet, Lanes, NamedCommand, SubscriptionGroup,
-    Topic,
+    ContestedFilter, Departure, Deployments, LaneCommand, LaneSet, Lanes, Mark, NamedCommand,
+    SubscriptionGroup, Topic,
 };
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
@@ -269,11 +269,11 @@ pub(super) async fn forget_passed_rules<C: Connection>(
         // Only the rules tell which dead letters are those of this lane.
         let dead_letters = parts.retries.queues_of(lane, &dlq_topic(lane));
         if dead_letters.iter().any(|queue| !parts.retries.unread(queue).is_empty())
-            || !Box::pin(take_deferred(parts, leadership, lane, &lane_set.base)).await?
+            || !Box::pin(take_marked(parts, leadership, lane, &lane_set.base, Mark::Deferred)).await?
         {
             return Ok(false);
         }
-        Box::pin(take_undecided(parts, leadership, lane, &lane_set.base)).await?;
+        Box::pin(take_marked(parts, leadership, lane, &lane_set.base, Mark::Undecided)).await?;
     }
     let command = LaneCommand::Forget { base: lane_set.base.clone(), before };
     leadership.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)

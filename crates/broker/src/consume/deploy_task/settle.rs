@@ -36,10 +36,11 @@ pub(super) async fn settle<C: Connection>(
         if offsets.within(0..first).next().is_some() {
             commands.push(DeferredCommand::ForgetUndecided { queue: queue.clone(), offsets: 0..first });
         }
-        // Without consumers of the topic, the deploy task may have moved the offsets.
-        let is_read = takers.are_complete(state) && takers.filters_of(&queue.topic).next().is_some();
-        let passed =
-            state.pops.cursor(&PopQueue::new(base, &queue.topic, queue.queue_id)).filter(|_| is_read);
+        // The deploy task may have moved the offsets, so they do not prove that any filter has met these messages.
+        let is_read = takers.are_complete(state)
+            && takers.filters_of(&queue.topic).next().is_some()
+            && parts.offsets.readers.is_served(base, &queue.topic);
+        let passed = state.pops.cursor_in(base, &queue.topic, queue.queue_id).filter(|_| is_read);
         let next: Vec<_> =
             offsets.within(first..passed.unwrap_or(0)).take(DEFERRED_PER_COMMAND_MAX).collect();
         if !next.is_empty() {

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
-use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, PopCommand, PopQueue, Pops};
+use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferred, Mark, PopCommand, PopQueue, Pops};
 
 /// Copies the next dead letters of a lane to those of its base group, unless they have been resent. The lane's offset among its
 /// own dead letters records the progress. Returns true if more are left.
@@ -56,55 +56,29 @@ pub(super) async fn take_dead_letters<C: Connection>(
     Ok(has_more)
 }
 
-/// Makes the deferred messages of a lane those of its base group. Returns false if the base group has no room for them. Deferred
-/// retries are in a queue of the lane, so they stay until the base group takes them.
-pub(super) async fn take_deferred<C: Connection>(
+/// Makes the deferred or the undecided messages of a lane those of its base group. Returns false if the base group is gone, or has
+/// no room for more deferred ones. Deferred retries are in a queue of the lane, so they stay until the base group takes them.
+pub(super) async fn take_marked<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
     base: &str,
+    mark: Mark,
 ) -> Result<bool, Error> {
     let state = parts.replica.state();
     loop {
         let lock = leadership.lock_copies().await;
-        let next = state.deferred.of_group(lane).into_iter().find(|(queue, _)| !is_retry_queue(&queue.topic));
-        let Some((queue, offsets)) = next else { return Ok(true) };
-        if !state.groups.has(base) || !state.deferred.has_room(base) {
+        let mut sets = state.deferred.marked(mark).of_group(lane).into_iter();
+        let Some((queue, offsets)) = sets.find(|(queue, _)| !is_retry_queue(&queue.topic)) else {
+            return Ok(true);
+        };
+        if !state.groups.has(base) || mark == Mark::Deferred && !state.deferred.has_room(base) {
             return Ok(false);
         }
         let offsets: Vec<_> = offsets.within(0..u64::MAX).take(DEFERRED_PER_COMMAND_MAX).collect();
-        let added = DeferredCommand::Add {
-            queue: PopQueue::new(base, &queue.topic, queue.queue_id),
-            offsets: offsets.clone(),
-        };
-        let change = Change::new::<Deferred>(&added)?
-            .with_command::<Deferred>(&DeferredCommand::Remove { queue, offsets })?;
-        lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
-    }
-}
-
-/// Makes the undecided messages of a lane those of its base group.
-pub(super) async fn take_undecided<C: Connection>(
-    parts: &DeployTaskParts<'_, C>,
-    leadership: &mut Leadership,
-    lane: &str,
-    base: &str,
-) -> Result<(), Error> {
-    let state = parts.replica.state();
-    loop {
-        let lock = leadership.lock_copies().await;
-        let next = state.deferred.undecided.of_group(lane).pop().filter(|_| state.groups.has(base));
-        let Some((queue, offsets)) = next else { return Ok(()) };
-        let offsets: Vec<_> = offsets.within(0..u64::MAX).take(DEFERRED_PER_COMMAND_MAX).collect();
-        let added = DeferredCommand::AddUndecided {
-            queue: PopQueue::new(base, &queue.topic, queue.queue_id),
-            offsets: offsets.clone(),
-        };
-        let change = Change::new::<Deferred>(&added)?.with_command::<Deferred>(&DeferredCommand::Settle {
-            queue,
-            wanted: Vec::new(),
-            unwanted: offsets,
-        })?;
+        let added = mark.addition(PopQueue::new(base, &queue.topic, queue.queue_id), offsets.clone());
+        let change =
+            Change::new::<Deferred>(&added)?.with_command::<Deferred>(&mark.removal(queue, offsets))?;
         lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
     }
 }

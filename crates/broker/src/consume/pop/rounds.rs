@@ -24,7 +24,7 @@ use crate::error::{Error, LimitReached, NotServing};
 use crate::leader::{Entry, Leadership, LeaseLock, RoundLock, WriteOutcome};
 use crate::limits::{HELD_PULL_CHECK_INTERVAL, POP_MESSAGES_MAX, RECEIVES_PER_LINE_MAX};
 use crate::queue::retry_queues::is_retry_queue;
-use crate::state::{LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
+use crate::state::{Deferred, LeaseTerms, PopCommand, PopQueue, Pops, QueueLeases, Receipt, is_child};
 
 /// A round is tried again after this pause while the leader has no lease or does not know the group's time.
 const NOT_READY_PAUSE: Duration = Duration::from_millis(5);
@@ -433,7 +433,9 @@ fn take_change(round: &mut RoundPlan) -> Result<Option<Change>, Error> {
         return Ok(None);
     };
     for (queue, deferrals) in std::mem::take(&mut round.deferrals) {
-        change = deferrals.into_change(Some(change), queue)?;
+        for command in deferrals.into_commands(queue) {
+            change = change.with_command::<Deferred>(&command)?;
+        }
     }
     Ok(Some(change))
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftmq_message::topic::validate_group;
-use raftmq_raft::Purpose;
+use raftmq_raft::{Change, Purpose};
 use raftmq_store::Arrival;
 use raftmq_world::hash::HashSet;
 use raftmq_world::{Threads, in_current_scope};
@@ -45,7 +45,7 @@ use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::queue::reader::QueueReader;
 use crate::queue::sources::Obstacle;
 use crate::replica::{ReadRole, Replica};
-use crate::state::{NEVER, PopQueue, SubscriptionGroup};
+use crate::state::{Deferred, NEVER, PopQueue, SubscriptionGroup};
 
 /// Pulls that wait for a disk read may exceed the limits on held pulls by this number. This lets consumers with a backlog make
 /// progress even when pulls that wait for new messages have filled the table.
@@ -275,11 +275,14 @@ impl PullService {
             let deferrals = std::mem::take(&mut found.deferred);
             let replica = pulls.validator.replica.clone();
             let write = async move {
-                let entry = Entry::Change(Purpose::Consumption, deferrals.into_change(None, queue)?);
-                Leadership::current(&replica)?.write(entry).in_time().await
+                if let Some(change) = Change::from_commands::<Deferred>(deferrals.into_commands(queue))? {
+                    let entry = Entry::Change(Purpose::Consumption, change);
+                    Leadership::current(&replica)?.write(entry).in_time().await?;
+                }
+                Ok::<_, Error>(())
             };
             match write.await {
-                Ok(_) => {
+                Ok(()) => {
                     let result = pulls.validator.answer(&held.valid_pull, &found, ReadRole::Leader);
                     held.answer(result).flush();
                 }
@@ -396,6 +399,9 @@ impl PullService {
     /// overtake each other.
     fn commit_offset(&self, pull: &PullRequest<'_>, valid_pull: &ValidPull) -> Result<(), Error> {
         self.offsets.record_pull(&pull.group.name, pull.topic, pull.hold);
+        if !valid_pull.is_broadcast && !self.is_closed(valid_pull) {
+            self.offsets.readers.record_service(&pull.group.name, pull.topic);
+        }
         if !valid_pull.is_broadcast
             && let Ok(offset) = u64::try_from(pull.offset)
         {
@@ -505,13 +511,16 @@ impl PullService {
         Ok(found)
     }
 
+    fn is_closed(&self, ValidPull { group, connection, .. }: &ValidPull) -> bool {
+        let subscriptions = &self.validator.delivery_control.subscriptions;
+        DeliveryControl::is_closed(group, || subscriptions.client_id(&group.name, *connection))
+    }
+
     /// Returns the physical offset from which a pull has to wait.
     fn held_from(&self, valid_pull: &ValidPull) -> u64 {
-        let ValidPull { group, topic, queue_id, connection, .. } = valid_pull;
+        let ValidPull { group, topic, queue_id, .. } = valid_pull;
         let delivery_control = &self.validator.delivery_control;
-        if DeliveryControl::is_closed(group, || {
-            delivery_control.subscriptions.client_id(&group.name, *connection)
-        }) {
+        if self.is_closed(valid_pull) {
             return 0;
         }
         let from = self.validator.replica.state().barriers.held_from(&group.name, &topic.name, *queue_id);
