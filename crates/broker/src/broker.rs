@@ -166,8 +166,7 @@ impl<C: Connection> Broker<C> {
         let levels = delay_levels.count();
         let clients = Arc::new(ClientRegistry::new(&limits));
         let traffic = Arc::new(Traffic::new(env.clock.clone(), &histogram_topics));
-        let delivery_control =
-            Arc::new(DeliveryControl::new(replica.clone(), clients.clone(), offsets.readers.clone()));
+        let delivery_control = Arc::new(DeliveryControl::new(replica.clone(), clients.clone()));
         let pull_service = Arc::new(PullService::new(
             replica.clone(),
             offsets.clone(),

@@ -27,8 +27,6 @@ struct TopicReads {
     is_reset: bool,
     /// The filter of the last pop.
     pop_filter: Option<Filter>,
-    /// The time until which the topic counts as [served](Readers::is_served).
-    served_until: Option<Instant>,
 }
 
 impl TopicReads {
@@ -75,7 +73,7 @@ impl Readers {
     ) {
         let end = Some(Instant::now() + wait.min(WAIT_MAX) + PAUSE_MAX);
         let mut groups = self.0.lock();
-        let TopicReads { ends, is_reset, pop_filter, .. } =
+        let TopicReads { ends, is_reset, pop_filter } =
             match groups.get_mut(group).and_then(|reads| reads.0.get_mut(topic)) {
                 Some(reads) => reads,
                 None => groups.entry(group.to_owned()).or_default().0.entry(topic.to_owned()).or_default(),
@@ -85,18 +83,6 @@ impl Readers {
         if filter.is_some() && filter != pop_filter.as_ref() {
             *pop_filter = filter.cloned();
         }
-    }
-
-    /// Records that the last request was allowed to get messages.
-    pub(crate) fn record_service(&self, group: &str, topic: &str) {
-        if let Some(reads) = self.0.lock().get_mut(group).and_then(|reads| reads.0.get_mut(topic)) {
-            reads.served_until = reads.ends.into_iter().max().flatten();
-        }
-    }
-
-    /// Returns true if a group reads a topic now, with consumers that are neither paused nor drained.
-    pub(crate) fn is_served(&self, group: &str, topic: &str) -> bool {
-        self.is(group, topic, |reads| reads.served_until > Some(Instant::now()))
     }
 
     /// Returns the topics that a group pops now, each with the filter of its last pop.

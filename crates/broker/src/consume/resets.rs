@@ -30,8 +30,9 @@ use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, is_retry_queue, popped_topic};
 use crate::replica::Replica;
 use crate::state::{
-    DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand, FloorCommand, Incident,
-    Mark, OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue, ResetFloors, SubscriptionGroup, Topic,
+    Bypass, Bypasses, DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand,
+    FloorCommand, Incident, Mark, OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue, ResetFloors,
+    SubscriptionGroup, Topic,
 };
 
 /// mqadmin sends "now" as a time, which it reads a second or two before its request. An older time is one that somebody has
@@ -436,6 +437,11 @@ impl OffsetResetter {
         let mut undecided: Vec<_> =
             holders.iter().flat_map(|group| state.deferred.undecided.of_group(group)).collect();
         undecided.retain(|(queue, _)| is_copied(&queue.topic));
+        let bypass_of = |OffsetCommit { topic, queue_id, offset, .. }: &OffsetCommit| {
+            let offsets = state.deferred.bypasses.open(source, topic, *queue_id, *offset)?;
+            Some(Bypass { queue: PopQueue::new(destination, topic, *queue_id), offsets })
+        };
+        let bypasses: Vec<_> = resets.iter().filter_map(bypass_of).collect();
         let mut carried: Vec<_> = holders.iter().flat_map(|group| self.carried_leases(group)).collect();
         carried.retain(|(queue, _)| is_copied(&queue.topic));
         let retries: Vec<_> =
@@ -455,6 +461,9 @@ impl OffsetResetter {
             self.replica.record_event(Incident::Reset { group: destination.to_owned(), topic });
         }
         copy_sets(&leadership, deferred, destination, Mark::Deferred).await?;
+        for bypass in bypasses {
+            leadership.write(Entry::command::<Bypasses>(Purpose::Ordinary, &bypass)?).in_time().await?;
+        }
         copy_sets(&leadership, undecided, destination, Mark::Undecided).await?;
         for (queue, offsets) in carried {
             let queue = PopQueue { group: destination.to_owned(), ..queue };

@@ -13,6 +13,7 @@ use raftmq_raft::{FeatureLevel, Table};
 use raftmq_store::StoreError;
 use serde::{Deserialize, Serialize};
 
+use super::bypasses::{Bypasses, UNDECIDED_FEATURE_LEVEL};
 use super::child_offsets::NoCommand;
 use super::group_queue::PopQueue;
 use super::offset_set::OffsetSet;
@@ -23,8 +24,6 @@ use super::topics::Topics;
 pub(crate) const DEPLOYMENT_FEATURE_LEVEL: FeatureLevel = 9;
 /// From this level on, the messages of light queues can be deferred too.
 pub(crate) const LIGHT_DEFERRAL_FEATURE_LEVEL: FeatureLevel = 10;
-/// From this level on, messages can be undecided.
-pub(crate) const UNDECIDED_FEATURE_LEVEL: FeatureLevel = 10;
 
 /// One command has at most this many offsets.
 pub(crate) const DEFERRED_PER_COMMAND_MAX: usize = 1024;
@@ -119,11 +118,13 @@ pub struct Deferred {
     owed: QueueSets,
     /// Invariant: none of these messages is in `owed`.
     pub undecided: Arc<Undecided>,
+    pub(crate) bypasses: Arc<Bypasses>,
 }
 
 impl Deferred {
     pub(super) fn new(topics: Arc<Topics>) -> Self {
-        Self { topics, owed: QueueSets::default(), undecided: Arc::default() }
+        let bypasses = Arc::new(Bypasses::new(topics.clone()));
+        Self { topics, owed: QueueSets::default(), undecided: Arc::default(), bypasses }
     }
 
     pub(crate) fn marked(&self, mark: Mark) -> &QueueSets {
@@ -169,11 +170,13 @@ impl Deferred {
     pub(super) fn forget_topic(&self, topic: &str) {
         self.owed.change_all(|queues| queues.remove_topic(topic));
         self.undecided.change_all(|queues| queues.remove_topic(topic));
+        self.bypasses.change_all(|queues| queues.remove_topic(topic));
     }
 
     pub(super) fn forget_group(&self, group: &str) {
         self.owed.change_all(|queues| queues.remove_group(group));
         self.undecided.change_all(|queues| queues.remove_group(group));
+        self.bypasses.change_all(|queues| queues.remove_group(group));
     }
 
     fn add(&self, queue: &PopQueue, offsets: &[u64]) {

@@ -387,6 +387,10 @@ fn changes() -> Vec<(&'static str, Change)> {
                 offsets: 0..6,
             }),
         ),
+        (
+            "messages bypassed",
+            change::<Bypasses>(Bypass { queue: PopQueue::new("g", "t", 3), offsets: 4..9 }),
+        ),
         ("floors removed", change::<ResetFloors>(FloorCommand::Remove(sample_commits()))),
         ("floors set", change::<ResetFloors>(FloorCommand::Set(sample_commits()))),
         ("deployment added", change::<Deployments>(NamedCommand::Add { value: sample_deployment(), max: 9 })),

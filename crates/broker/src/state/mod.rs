@@ -44,6 +44,7 @@
 //! | [`AwaitedReaders`] | 38 | the readers that have begun a topic only on other broker groups |
 //! | [`BroadcastPlaces`] | 39 | the offsets of broadcasting consumers that can forget them |
 //! | [`PastBarriers`] | 40 | the barriers of finished changes, for consumer groups that are rewound |
+//! | `Bypasses` | 42 | the offsets over which base groups were moved in topics that only their lanes read |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -59,6 +60,7 @@ mod barriers;
 mod broadcast_pulls;
 mod broadcasters;
 mod by_queue;
+mod bypasses;
 mod carried;
 mod child_offsets;
 mod config_overrides;
@@ -129,6 +131,7 @@ pub use barriers::{Barrier, BarrierCommand, Barriers, Reshaped, Reshaping, Route
 pub(crate) use broadcast_pulls::SAVING_TIME;
 pub(crate) use broadcast_pulls::{BroadcastPulls, NewQueue};
 pub use broadcasters::{BroadcastPlace, BroadcastPlaces, Broadcaster, BroadcasterKey, Broadcasters, Clues};
+pub(crate) use bypasses::{Bypass, Bypasses, UNDECIDED_FEATURE_LEVEL};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
 pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;
@@ -136,7 +139,6 @@ pub use child_offsets::{ChildOffsets, is_child};
 pub use config_overrides::{ConfigOverride, ConfigOverrideCommand, ConfigOverrides};
 pub(crate) use deferred::{
     DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferrals, LIGHT_DEFERRAL_FEATURE_LEVEL, Mark,
-    UNDECIDED_FEATURE_LEVEL,
 };
 pub use deferred::{Deferred, DeferredCommand, Undecided};
 pub use delay::{DelayProgress, DelayTable, DeliveryProgressImage, TimerProgress};
@@ -382,6 +384,7 @@ impl State {
             .with(self.broadcast_places.clone())
             .with(self.past_barriers.clone())
             .with(self.deferred.undecided.clone())
+            .with(self.deferred.bypasses.clone())
     }
 }
 

@@ -337,6 +337,7 @@ impl Table for Offsets {
             }
             OffsetCommand::ForgetTopic { group, topic } => {
                 self.change_names(|committed| committed.remove_topic_of_group(&group, &topic));
+                self.deferred.bypasses.change_all(|queues| queues.remove_topic_of_group(&group, &topic));
                 self.change_resets(|resets| resets.pending.remove_topic_of_group(&group, &topic));
             }
         }

@@ -8,7 +8,6 @@ use raftmq_message::topic::retry_topic;
 use super::other_filters::{OtherFilter, OtherFilterCache};
 use super::pace::Pace;
 use super::read_policy::{Leftovers, OtherFilters, ReadPolicy, RetryFilter, Verdict};
-use crate::clients::readers::Readers;
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::filter::Filter;
@@ -33,7 +32,6 @@ pub(crate) struct Reading<'a> {
 pub(crate) struct DeliveryControl {
     replica: Arc<Replica>,
     pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
-    readers: Arc<Readers>,
     /// The parsed filters of pulls, pops and deployments.
     pub(crate) filters: FilterCache,
     pub(crate) pace: Pace,
@@ -41,15 +39,10 @@ pub(crate) struct DeliveryControl {
 }
 
 impl DeliveryControl {
-    pub(crate) fn new(
-        replica: Arc<Replica>,
-        subscriptions: Arc<dyn SubscriptionLookup>,
-        readers: Arc<Readers>,
-    ) -> Self {
+    pub(crate) fn new(replica: Arc<Replica>, subscriptions: Arc<dyn SubscriptionLookup>) -> Self {
         Self {
             replica,
             subscriptions,
-            readers,
             filters: FilterCache::default(),
             pace: Pace::default(),
             other_filters: OtherFilterCache::default(),
@@ -225,7 +218,7 @@ impl DeliveryControl {
         };
         Some(Leftovers {
             base: base.clone(),
-            are_offsets_final: of_base.any(OtherFilter::is_current) && self.readers.is_served(base, topic),
+            are_offsets_final: of_base.any(OtherFilter::is_current),
             verdict,
         })
     }

@@ -33,7 +33,7 @@ pub(crate) enum Verdict {
 #[derive(Clone, Debug)]
 pub(crate) struct Leftovers {
     pub(super) base: String,
-    /// False unless the base group reads the topic now, with a known filter. Otherwise the deploy task may have moved its offsets.
+    /// False if no filter of the base group is current, so that unknown consumers may have moved its offsets.
     pub(super) are_offsets_final: bool,
     /// The verdict for a message that the base group has yet to pass.
     pub(super) verdict: Verdict,
@@ -41,8 +41,13 @@ pub(crate) struct Leftovers {
 
 impl Leftovers {
     pub(crate) fn verdict_of(&self, state: &State, record: &RecordView<'_>) -> Verdict {
-        let cursor = || state.pops.cursor_in(&self.base, record.topic(), record.queue_id().cast_unsigned());
-        let is_passed = self.are_offsets_final && Some(record.queue_offset().cast_unsigned()) < cursor();
+        let (topic, queue_id) = (record.topic(), record.queue_id().cast_unsigned());
+        let offset = record.queue_offset().cast_unsigned();
+        let cursor = state.pops.cursor_in(&self.base, topic, queue_id).filter(|_| self.are_offsets_final);
+        let is_passed = cursor.is_some_and(|cursor| {
+            let bypass = || state.deferred.bypasses.open(&self.base, topic, queue_id, cursor);
+            offset < cursor && !bypass().is_some_and(|bypass| bypass.contains(&offset))
+        });
         if is_passed { Verdict::Pass } else { self.verdict }
     }
 }

@@ -21,7 +21,8 @@ use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 use crate::state::{
-    Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops,
+    Bypass, Bypasses, Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand,
+    PopQueue, Pops, UNDECIDED_FEATURE_LEVEL,
 };
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
@@ -159,7 +160,15 @@ async fn pass_next<C: Connection>(
     let lock = lock.lock_leases().await;
     let from = state.pops.cursor(&queue).filter(|_| retries.unread(&queue).start == unread.start);
     let Some(from) = from else { return Ok(false) };
-    let marks = Change::from_commands::<Deferred>(kept.into_commands(queue.clone()))?;
+    let mut marks = Change::from_commands::<Deferred>(kept.into_commands(queue.clone()))?;
+    if state.lanes.lane_set_of(&queue.group).is_some_and(|lane_set| lane_set.base == queue.group)
+        && replica.group().feature_level() >= UNDECIDED_FEATURE_LEVEL
+    {
+        marks = Some(Change::append::<Bypasses>(
+            marks,
+            &Bypass { queue: queue.clone(), offsets: unread.start..end },
+        )?);
+    }
     let change = Change::append::<Pops>(marks, &PopCommand::pass(queue.clone(), from..end, false))?;
     lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
     // An older commit would make the deploy task hand these messages back again.

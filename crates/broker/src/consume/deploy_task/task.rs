@@ -8,7 +8,7 @@ use super::drains::Drains;
 use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
 use super::parts::DeployTaskParts;
 use super::release::Releases;
-use super::settle::settle;
+use super::settle::Settlements;
 use super::watch::Watch;
 use crate::clients::Connection;
 use crate::consume::broadcasters::Roster;
@@ -31,6 +31,7 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
         let mut watch = Watch::new(parts.replica);
         let mut drains = Drains::default();
         let mut releases = Releases::default();
+        let mut settlements = Settlements::default();
         let mut keeper = LaneKeeper::new(parts.replica);
         let roster = Roster { replica: parts.replica, clients: parts.clients };
         let mut reviewed = Instant::now();
@@ -51,8 +52,8 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
                 drains.publish(parts);
-                for group in parts.replica.state().deferred.undecided.groups() {
-                    finish(&group, Box::pin(settle(parts, &leadership, &group)).await);
+                for group in settlements.groups(parts.replica) {
+                    finish(&group, Box::pin(settlements.advance(parts, &leadership, &group)).await);
                 }
                 // A filter that comes and goes during a long round has to be recorded too.
                 for group in releases.groups(parts.replica) {

@@ -295,9 +295,6 @@ impl<'a> SubscriptionPlan<'a> {
         }
         if !receive.is_probe() && (refusal.is_ok() || state.offsets.has_begun(self.group, self.topic)) {
             sources.offsets.readers.record_pop(self.group, self.topic, receive.wait, &receive.filter);
-            if !collection.is_closed {
-                sources.offsets.readers.record_service(self.group, self.topic);
-            }
         }
         if !collection.planned.0.batches.is_empty() {
             return Ok(Some(collection.planned));

@@ -399,9 +399,6 @@ impl PullService {
     /// overtake each other.
     fn commit_offset(&self, pull: &PullRequest<'_>, valid_pull: &ValidPull) -> Result<(), Error> {
         self.offsets.record_pull(&pull.group.name, pull.topic, pull.hold);
-        if !valid_pull.is_broadcast && !self.is_closed(valid_pull) {
-            self.offsets.readers.record_service(&pull.group.name, pull.topic);
-        }
         if !valid_pull.is_broadcast
             && let Ok(offset) = u64::try_from(pull.offset)
         {
@@ -511,16 +508,13 @@ impl PullService {
         Ok(found)
     }
 
-    fn is_closed(&self, ValidPull { group, connection, .. }: &ValidPull) -> bool {
-        let subscriptions = &self.validator.delivery_control.subscriptions;
-        DeliveryControl::is_closed(group, || subscriptions.client_id(&group.name, *connection))
-    }
-
     /// Returns the physical offset from which a pull has to wait.
     fn held_from(&self, valid_pull: &ValidPull) -> u64 {
-        let ValidPull { group, topic, queue_id, .. } = valid_pull;
+        let ValidPull { group, topic, queue_id, connection, .. } = valid_pull;
         let delivery_control = &self.validator.delivery_control;
-        if self.is_closed(valid_pull) {
+        if DeliveryControl::is_closed(group, || {
+            delivery_control.subscriptions.client_id(&group.name, *connection)
+        }) {
             return 0;
         }
         let from = self.validator.replica.state().barriers.held_from(&group.name, &topic.name, *queue_id);

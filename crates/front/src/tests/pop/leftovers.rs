@@ -1,6 +1,6 @@
 //! Tests that a lane skips nothing that its base group turns out to want, and that it keeps nothing else.
 
-use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE, PAUSED};
+use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
 use raftmq_remoting::body::MessageModel;
 
 use super::deployments::{Puller, change, lag, pop_with};
@@ -41,14 +41,9 @@ async fn run_canary(f: &Fixture) -> Puller {
     canary
 }
 
-/// Makes a long poll of T, as a running consumer does. It is answered at once, because its offset is beyond the end.
-async fn poll(consumer: &mut Puller) {
-    assert!(consumer.pull("T", 99, 30_000).await.0.is_empty());
-}
-
 /// Lets G drop the topic T, which its lane still reads. Then sends paid, refund and coupon, which the deploy task passes for G.
-async fn drop_topic(rule: &str) -> Fixture {
-    let (f, mut producer, sides) = start_lane_set(rule, "paid || refund", "paid").await;
+async fn drop_topic() -> Fixture {
+    let (f, mut producer, sides) = start_lane_set("100%", "paid || refund", "paid").await;
     stop(&f, sides).await;
     let rolled_back = Puller::push(&f, "G", "rolled-back", &[("U", "*")]).await;
     f.wait_until(|f| f.state.deployments.get("G").unwrap().filters.iter().any(|own| own.departure.is_some()))
@@ -59,25 +54,43 @@ async fn drop_topic(rule: &str) -> Fixture {
     f
 }
 
-/// Pauses G, and starts a version with the filter `paid` that pulls and pops T in vain.
-async fn run_paused_base(f: &Fixture) -> Puller {
-    change(f, "G", &[(PAUSED, "true")]).await.unwrap();
-    let mut paused = Puller::push(f, "G", "paused", &[("T", "paid")]).await;
-    assert_eq!(paused.pull("T", 4, 0).await, (vec![], 4));
-    assert!(paused.client.pop(pop_with("paid", 0)).await.is_empty());
-    assert_eq!(paused.pull("%RETRY%G", 0, 2000).await, (vec![], 0));
-    paused
+/// Lets a version of G with the filter `paid` run, and requires that it gives up no undecided message.
+async fn run_narrow_base(f: &Fixture, group: &'static str) -> Puller {
+    let count = || undecided(f) + f.state.deferred.undecided.count_of("C");
+    let before = count();
+    let mut narrow = Puller::push(f, group, "narrow", &[("T", "paid")]).await;
+    narrow.pull("T", 4, 0).await;
+    narrow.commit("T", 4).await;
+    narrow.pull(&format!("%RETRY%{group}"), 0, 2000).await;
+    assert_eq!(count(), before);
+    narrow
 }
 
-/// Lets G return with the filter `paid || refund`, and requires that it gets the refund and that the coupon is given up.
-async fn require_refund_for_base(f: &Fixture) {
+/// Lets G return with the filter `paid || refund`, and requires that it gets the refund once.
+async fn return_for_refund(f: &Fixture) -> Puller {
     let mut returned = Puller::push(f, "G", "returned", &[("T", "paid || refund")]).await;
     returned.commit("T", 4).await;
-    poll(&mut returned).await;
     assert_eq!(returned.collect("%RETRY%G", 0, 1).await, ["refund"]);
     f.wait_until(|f| ["G", "L"].map(|group| f.state.deferred.count_of(group)) == [0, 0]).await;
-    assert_eq!(undecided(f), 0);
     assert_eq!(returned.pull("%RETRY%G", 1, 0).await, (vec![], 1));
+    returned
+}
+
+/// Requires that G gets the refund, and that the coupon is given up.
+async fn require_refund_for_base(f: &Fixture) {
+    let _returned = return_for_refund(f).await;
+    assert_eq!(undecided(f), 0);
+}
+
+/// Requires that G gets the refund, and that the coupon stays until G has passed as many messages as were bypassed, which is three.
+async fn require_bypassed_refund_for_base(f: &Fixture) {
+    let mut returned = return_for_refund(f).await;
+    f.client().await.store(&["paid"; 3]).await;
+    returned.commit("T", 6).await;
+    assert_eq!(returned.pull("%RETRY%G", 1, 2000).await, (vec![], 1));
+    assert_eq!(undecided(f), 1);
+    returned.commit("T", 7).await;
+    f.wait_until(|f| undecided(f) == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,39 +134,42 @@ async fn base_group_that_runs_but_is_behind_gets_a_wider_filter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn base_group_that_has_dropped_a_topic_for_a_while_gets_what_its_lane_has_left() {
-    let f = drop_topic("100%").await;
+    let f = drop_topic().await;
     let _canary = run_canary(&f).await;
-    require_refund_for_base(&f).await;
+    require_bypassed_refund_for_base(&f).await;
     f.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn version_that_only_registers_for_a_dropped_topic_gives_up_nothing() {
-    let f = drop_topic("100%").await;
-    let _canary = run_canary(&f).await;
-    let mut mistaken = Puller::push(&f, "G", "mistaken", &[("T", "typo")]).await;
-    assert_eq!(mistaken.pull("%RETRY%G", 0, 2000).await, (vec![], 0));
-    assert_eq!(undecided(&f), 2);
-    stop(&f, mistaken).await;
-    require_refund_for_base(&f).await;
+async fn narrow_version_that_is_soon_replaced_gives_up_nothing_in_a_dropped_topic() {
+    let f = drop_topic().await;
+    drop(run_canary(&f).await);
+    let f = f.restart().await;
+    stop(&f, run_narrow_base(&f, "G").await).await;
+    require_bypassed_refund_for_base(&f).await;
     f.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lane_behind_a_paused_version_gives_up_nothing_in_a_dropped_topic() {
-    let f = drop_topic("100%").await;
-    let mut paused = run_paused_base(&f).await;
+async fn lane_behind_a_narrow_version_gives_up_nothing_in_a_dropped_topic() {
+    let f = drop_topic().await;
+    let narrow = run_narrow_base(&f, "G").await;
     let _canary = run_canary(&f).await;
-    assert_eq!(paused.pull("%RETRY%G", 0, 2000).await, (vec![], 0));
-    assert_eq!(undecided(&f), 2);
+    stop(&f, narrow).await;
+    require_bypassed_refund_for_base(&f).await;
     f.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paused_version_gives_up_none_of_its_own_messages_in_a_dropped_topic() {
-    let f = drop_topic("0%").await;
-    let _paused = run_paused_base(&f).await;
-    assert_eq!(undecided(&f), 1, "the coupon");
+async fn narrow_version_of_a_copy_gives_up_nothing_in_a_dropped_topic() {
+    let f = drop_topic().await;
+    let _canary = run_canary(&f).await;
+    f.wait_until(|f| f.state.offsets.get("L", "T", 0) == Some(4)).await;
+    change(&f, "C", &[]).await.unwrap();
+    let broker = &f.broker.context.broker;
+    broker.copy_offsets(broker.check_offset_copy("G", "C").unwrap(), |_| true).await.unwrap();
+    assert_eq!(f.state.deferred.undecided.count_of("C"), 2);
+    let _narrow = run_narrow_base(&f, "C").await;
     f.stop().await;
 }
 
@@ -176,9 +192,8 @@ async fn lane_keeps_nothing_that_its_base_group_has_passed() {
     producer.store(&["refund"]).await;
     stable.commit("T", 2).await;
     f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(2)).await;
-    producer.store(&["refund"]).await;
-    poll(&mut stable).await;
     stop(&f, stable).await;
+    producer.store(&["refund"]).await;
     assert_eq!(canary.pull("T", 1, 0).await, (vec![], 3));
     assert_eq!(undecided(&f), 1);
     f.stop().await;
@@ -226,7 +241,8 @@ async fn base_group_that_adds_the_topic_of_its_canary_with_a_wider_filter_gets_t
     assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["paid"]);
     assert_eq!((undecided(&f), lag(&f, "G")), (2, 0));
     stop(&f, elsewhere).await;
-    require_refund_for_base(&f).await;
+    stop(&f, run_narrow_base(&f, "G").await).await;
+    require_bypassed_refund_for_base(&f).await;
     f.stop().await;
 }
 
@@ -264,7 +280,6 @@ async fn message_that_an_expression_has_selected_stays_in_its_lane() {
     let _canary = run_canary(&f).await;
     let mut returned = Puller::push(&f, "G", "returned", &[("T", "paid || refund")]).await;
     returned.commit("T", 4).await;
-    poll(&mut returned).await;
     f.wait_until(|f| f.state.deferred.count_of("L") == 1).await;
     assert_eq!(returned.pull("%RETRY%G", 0, 2000).await, (vec![], 0));
     assert!(f.state.deferred.get("L", "T", 0).unwrap().contains(2));
@@ -343,7 +358,6 @@ async fn copy_of_a_base_group_gets_the_undecided_messages_of_its_lane() {
     }
     assert_eq!(bodies, ["paid", "refund"]);
     copy.commit("T", 4).await;
-    poll(&mut copy).await;
     f.wait_until(|f| f.state.deferred.undecided.count_of("C") == 0).await;
     assert_eq!((f.state.deferred.count_of("C"), copy.pull("%RETRY%C", 0, 0).await.0), (0, vec![]));
     f.stop().await;
