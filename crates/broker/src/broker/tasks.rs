@@ -86,6 +86,7 @@ impl<C: Connection> Broker<C> {
             offsets: &self.offsets,
             queues: &self.queues,
             retries: &self.retries,
+            resets: &self.resets,
             pops: &self.pop_service,
             delivery_control: &self.delivery_control,
             traffic: &self.traffic,

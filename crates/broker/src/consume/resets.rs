@@ -30,7 +30,7 @@ use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, is_retry_queue, popped_topic};
 use crate::replica::Replica;
 use crate::state::{
-    Bypass, Bypasses, DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand,
+    BypassCommand, Bypasses, DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand,
     FloorCommand, Incident, Mark, OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue, ResetFloors,
     SubscriptionGroup, Topic,
 };
@@ -143,6 +143,11 @@ impl OffsetResetter {
         target: OffsetTarget,
     ) -> Result<Vec<(u32, u64)>, Error> {
         self.reset_lane_set(group, topic, queue_id, target, Movement::Rewind).await
+    }
+
+    /// Rewinds a consumer group, but not its lanes, to the first message of a topic.
+    pub(crate) async fn rewind_to_first(&self, group: &str, topic: &Topic) -> Result<(), Error> {
+        self.reset_one_group(group, topic, None, OffsetTarget::Time(0), Movement::Rewind).await.map(|_| ())
     }
 
     /// Resets a consumer group and its lanes, and returns the offsets of the consumer group.
@@ -438,8 +443,10 @@ impl OffsetResetter {
             holders.iter().flat_map(|group| state.deferred.undecided.of_group(group)).collect();
         undecided.retain(|(queue, _)| is_copied(&queue.topic));
         let bypass_of = |OffsetCommit { topic, queue_id, offset, .. }: &OffsetCommit| {
-            let offsets = state.deferred.bypasses.open(source, topic, *queue_id, *offset)?;
-            Some(Bypass { queue: PopQueue::new(destination, topic, *queue_id), offsets })
+            let bypass = state.deferred.bypasses.get(source, topic, *queue_id);
+            let offsets = bypass.start..bypass.end.min(*offset);
+            (!offsets.is_empty())
+                .then(|| BypassCommand::Add { queue: PopQueue::new(destination, topic, *queue_id), offsets })
         };
         let bypasses: Vec<_> = resets.iter().filter_map(bypass_of).collect();
         let mut carried: Vec<_> = holders.iter().flat_map(|group| self.carried_leases(group)).collect();

@@ -231,7 +231,7 @@ fn measure(
             what: "blocks of messages that lanes have skipped ahead of their base groups",
             count: undecided_blocks,
             limit: Some(undecided_blocks_max),
-            remedy: "let base groups consume the topics of their lanes, or delete their offsets there",
+            remedy: "let base groups catch up, and reset them to the end of topics that only their lanes have read",
         },
         TableUsage {
             label: "recalls",

@@ -1,6 +1,9 @@
-//! The table of *bypasses*: the offsets over which the deploy task has moved a base group, in a topic that only a lane reads. No
-//! filter of the base group has met these messages, although they are behind its offset.
+//! The table of what the deploy task has done in a base group's place, in topics that only its lanes read.
+//!
+//! A *bypass* is the range of offsets over which it has moved the base group in one queue. No filter of the base group has met
+//! these messages, although they are behind its offset. A *guessed start* is a topic that it has begun at the end, as a lane did.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,43 +14,102 @@ use serde::{Deserialize, Serialize};
 
 use super::by_queue::QueueMap;
 use super::group_queue::PopQueue;
+use super::offset_commit::OffsetCommit;
 use super::topics::Topics;
 
 /// From this level on, bypasses are recorded and messages can be undecided.
 pub(crate) const UNDECIDED_FEATURE_LEVEL: FeatureLevel = 10;
 
-/// As a command, this extends the open bypass of a queue, or else begins a new one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bypass {
-    pub(crate) queue: PopQueue,
-    pub(crate) offsets: Range<u64>,
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct BaseTopic {
+    pub(crate) group: String,
+    pub(crate) topic: String,
 }
 
-/// The last bypass in each queue. It is deleted together with the offset of its consumer group.
+impl BaseTopic {
+    pub(crate) fn new(group: &str, topic: &str) -> Self {
+        Self { group: group.to_owned(), topic: topic.to_owned() }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum BypassCommand {
+    /// Widens the bypass of a queue, so that it has these offsets too.
+    Add {
+        queue: PopQueue,
+        offsets: Range<u64>,
+    },
+    GuessStart(BaseTopic),
+    /// Ends a guessed start, because the base group has subscribed and wants no earlier one.
+    ConfirmStart(BaseTopic),
+    Forget(BaseTopic),
+}
+
+#[derive(Clone, Debug, Default)]
+struct Content {
+    queues: QueueMap<Range<u64>>,
+    guessed_starts: BTreeSet<BaseTopic>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct BypassesImage {
+    queues: Vec<(PopQueue, Range<u64>)>,
+    guessed_starts: BTreeSet<BaseTopic>,
+}
+
+/// The entries are deleted together with the offsets of their consumer group.
 #[derive(Debug)]
 pub(crate) struct Bypasses {
     topics: Arc<Topics>,
-    queues: RwLock<QueueMap<Range<u64>>>,
-}
-
-/// A bypass is *open* until its consumer group has passed as many later messages. By then, its consumers would have got through the
-/// bypassed ones too, so a version that hangs or is soon replaced gives up none of them.
-fn is_open(bypass: &Range<u64>, cursor: u64) -> bool {
-    cursor.saturating_sub(bypass.end) < bypass.end.saturating_sub(bypass.start)
+    content: RwLock<Content>,
 }
 
 impl Bypasses {
     pub(super) fn new(topics: Arc<Topics>) -> Self {
-        Self { topics, queues: RwLock::default() }
+        Self { topics, content: RwLock::default() }
     }
 
-    /// Returns the bypass of a queue if it is [open](is_open) for a consumer group with this cursor.
-    pub(crate) fn open(&self, group: &str, topic: &str, queue_id: u32, cursor: u64) -> Option<Range<u64>> {
-        self.queues.read().get(group, topic, queue_id).filter(|bypass| is_open(bypass, cursor)).cloned()
+    /// Returns the bypass of a queue, which is empty if there is none.
+    pub(crate) fn get(&self, group: &str, topic: &str, queue_id: u32) -> Range<u64> {
+        self.content.read().queues.get(group, topic, queue_id).cloned().unwrap_or_default()
     }
 
-    pub(super) fn change_all(&self, change: impl FnOnce(&mut QueueMap<Range<u64>>)) {
-        change(&mut self.queues.write());
+    pub(crate) fn has_topic(&self, group: &str, topic: &str) -> bool {
+        self.content.read().queues.has_topic(group, topic)
+    }
+
+    pub(crate) fn guessed_starts(&self) -> BTreeSet<BaseTopic> {
+        self.content.read().guessed_starts.clone()
+    }
+
+    /// A reset chooses the start of a consumer group, whose own consumers then meet the messages from that offset on.
+    pub(super) fn note_resets(&self, resets: &[OffsetCommit]) {
+        let Content { queues, guessed_starts } = &mut *self.content.write();
+        for OffsetCommit { group, topic, queue_id, offset } in resets {
+            guessed_starts.remove(&BaseTopic::new(group, topic));
+            if let Some(bypass) = queues.get_mut(group, topic, *queue_id) {
+                bypass.end = bypass.end.min(*offset);
+                queues.remove_value_if(group, topic, *queue_id, |bypass| bypass.is_empty());
+            }
+        }
+    }
+
+    pub(super) fn forget(&self, pair: &BaseTopic) {
+        let mut content = self.content.write();
+        content.queues.remove_topic_of_group(&pair.group, &pair.topic);
+        content.guessed_starts.remove(pair);
+    }
+
+    pub(super) fn forget_topic(&self, topic: &str) {
+        let mut content = self.content.write();
+        content.queues.remove_topic(topic);
+        content.guessed_starts.retain(|pair| pair.topic != topic);
+    }
+
+    pub(super) fn forget_group(&self, group: &str) {
+        let mut content = self.content.write();
+        content.queues.remove_group(group);
+        content.guessed_starts.retain(|pair| pair.group != group);
     }
 }
 
@@ -55,46 +117,59 @@ impl Table for Bypasses {
     const ID: u8 = 42;
     const NAME: &'static str = "bypasses";
     const IMAGE_VERSION: u8 = 1;
-    type Command = Bypass;
+    type Command = BypassCommand;
     type Outcome = ();
-    type Image = Vec<Bypass>;
+    type Image = BypassesImage;
 
-    fn level(_: &Bypass) -> FeatureLevel {
+    fn level(_: &BypassCommand) -> FeatureLevel {
         UNDECIDED_FEATURE_LEVEL
     }
 
-    fn apply(&self, Bypass { queue, offsets }: Bypass) -> Result<(), StoreError> {
-        let (group, topic, queue_id) = queue.key();
-        // The topic may have been deleted while the command was in flight.
-        if self.topics.has(topic) {
-            let open = self.open(group, topic, queue_id, offsets.start).unwrap_or_else(|| offsets.clone());
-            let joined = open.start.min(offsets.start)..open.end.max(offsets.end);
-            self.queues.write().insert(group, topic, queue_id, joined);
+    fn apply(&self, command: BypassCommand) -> Result<(), StoreError> {
+        match command {
+            // The topic was deleted while the command was in flight.
+            BypassCommand::Add { queue: PopQueue { topic, .. }, .. }
+            | BypassCommand::GuessStart(BaseTopic { topic, .. })
+                if !self.topics.has(&topic) => {}
+            BypassCommand::Add { queue, offsets } => {
+                let (group, topic, queue_id) = queue.key();
+                let queues = &mut self.content.write().queues;
+                let earlier = queues.get(group, topic, queue_id).unwrap_or(&offsets);
+                let joined = earlier.start.min(offsets.start)..earlier.end.max(offsets.end);
+                queues.insert(group, topic, queue_id, joined);
+            }
+            BypassCommand::GuessStart(pair) => {
+                self.content.write().guessed_starts.insert(pair);
+            }
+            BypassCommand::ConfirmStart(pair) => {
+                self.content.write().guessed_starts.remove(&pair);
+            }
+            BypassCommand::Forget(pair) => self.forget(&pair),
         }
         Ok(())
     }
 
     fn has_image(&self) -> bool {
-        self.queues.read().groups().next().is_some()
+        let content = self.content.read();
+        content.queues.groups().next().is_some() || !content.guessed_starts.is_empty()
     }
 
-    fn capture_image(&self) -> impl FnOnce() -> Self::Image + Send + Sync + 'static {
-        let queues = self.queues.read().clone();
+    fn capture_image(&self) -> impl FnOnce() -> BypassesImage + Send + Sync + 'static {
+        let Content { queues, guessed_starts } = self.content.read().clone();
         move || {
-            let bypass = |(group, topic, queue_id, offsets): (_, _, _, &Range<u64>)| Bypass {
-                queue: PopQueue::new(group, topic, queue_id),
-                offsets: offsets.clone(),
-            };
-            queues.all().map(bypass).collect()
+            let all = queues.all();
+            let queues =
+                all.map(|(group, topic, id, offsets)| (PopQueue::new(group, topic, id), offsets.clone()));
+            BypassesImage { queues: queues.collect(), guessed_starts }
         }
     }
 
-    fn restore(&self, image: Self::Image) -> Result<(), StoreError> {
+    fn restore(&self, image: BypassesImage) -> Result<(), StoreError> {
         let mut queues = QueueMap::default();
-        for Bypass { queue, offsets } in image {
+        for (queue, offsets) in image.queues {
             queues.insert(&queue.group, &queue.topic, queue.queue_id, offsets);
         }
-        *self.queues.write() = queues;
+        *self.content.write() = Content { queues, guessed_starts: image.guessed_starts };
         Ok(())
     }
 }
@@ -105,22 +180,30 @@ mod tests {
     use crate::state::{OffsetCommand, State, Topic, TopicCommand};
 
     #[test]
-    fn bypass_grows_while_it_is_open_and_goes_with_the_offsets() {
+    fn bypass_ends_at_a_reset_and_goes_with_the_offsets() {
         let state = State::default();
         state.topics.apply(TopicCommand::Put(Topic::new("t", 1, 6))).unwrap();
         let bypasses = &state.deferred.bypasses;
-        let add = |offsets| bypasses.apply(Bypass { queue: PopQueue::new("g", "t", 0), offsets }).unwrap();
-        let open_at = |cursor| bypasses.open("g", "t", 0, cursor);
+        let add = |offsets| {
+            bypasses.apply(BypassCommand::Add { queue: PopQueue::new("g", "t", 0), offsets }).unwrap();
+            bypasses.apply(BypassCommand::GuessStart(BaseTopic::new("g", "t"))).unwrap();
+        };
+        let reset = |offset| {
+            OffsetCommand::Reset(vec![OffsetCommit {
+                group: "g".into(),
+                topic: "t".into(),
+                queue_id: 0,
+                offset,
+            }])
+        };
         add(10..15);
         add(15..20);
-        assert_eq!([0, 20, 29, 30].map(open_at), [Some(10..20), Some(10..20), Some(10..20), None]);
-        add(29..30);
-        assert_eq!(open_at(30), Some(10..30));
-        add(50..51);
-        assert_eq!(open_at(51), Some(50..51));
+        assert_eq!((bypasses.get("g", "t", 0), bypasses.guessed_starts().len()), (10..20, 1));
+        state.offsets.apply(reset(12)).unwrap();
+        assert_eq!((bypasses.get("g", "t", 0), bypasses.guessed_starts().len()), (10..12, 0));
         let forgotten = OffsetCommand::ForgetTopic { group: "g".into(), topic: "t".into() };
-        for command in [forgotten, OffsetCommand::ForgetGroup("g".into())] {
-            add(51..52);
+        for command in [reset(10), forgotten, OffsetCommand::ForgetGroup("g".into())] {
+            add(12..13);
             state.offsets.apply(command).unwrap();
             assert!(!bypasses.has_image());
         }

@@ -170,13 +170,13 @@ impl Deferred {
     pub(super) fn forget_topic(&self, topic: &str) {
         self.owed.change_all(|queues| queues.remove_topic(topic));
         self.undecided.change_all(|queues| queues.remove_topic(topic));
-        self.bypasses.change_all(|queues| queues.remove_topic(topic));
+        self.bypasses.forget_topic(topic);
     }
 
     pub(super) fn forget_group(&self, group: &str) {
         self.owed.change_all(|queues| queues.remove_group(group));
         self.undecided.change_all(|queues| queues.remove_group(group));
-        self.bypasses.change_all(|queues| queues.remove_group(group));
+        self.bypasses.forget_group(group);
     }
 
     fn add(&self, queue: &PopQueue, offsets: &[u64]) {

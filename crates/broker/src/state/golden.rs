@@ -387,9 +387,12 @@ fn changes() -> Vec<(&'static str, Change)> {
                 offsets: 0..6,
             }),
         ),
+        ("bypasses forgotten", change::<Bypasses>(BypassCommand::Forget(BaseTopic::new("g", "t")))),
+        ("start confirmed", change::<Bypasses>(BypassCommand::ConfirmStart(BaseTopic::new("g", "t")))),
+        ("start guessed", change::<Bypasses>(BypassCommand::GuessStart(BaseTopic::new("b", "t")))),
         (
             "messages bypassed",
-            change::<Bypasses>(Bypass { queue: PopQueue::new("g", "t", 3), offsets: 4..9 }),
+            change::<Bypasses>(BypassCommand::Add { queue: PopQueue::new("g", "t", 3), offsets: 4..9 }),
         ),
         ("floors removed", change::<ResetFloors>(FloorCommand::Remove(sample_commits()))),
         ("floors set", change::<ResetFloors>(FloorCommand::Set(sample_commits()))),
@@ -682,7 +685,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        32,
+        33,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

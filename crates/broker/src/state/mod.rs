@@ -44,7 +44,7 @@
 //! | [`AwaitedReaders`] | 38 | the readers that have begun a topic only on other broker groups |
 //! | [`BroadcastPlaces`] | 39 | the offsets of broadcasting consumers that can forget them |
 //! | [`PastBarriers`] | 40 | the barriers of finished changes, for consumer groups that are rewound |
-//! | `Bypasses` | 42 | the offsets over which base groups were moved in topics that only their lanes read |
+//! | `Bypasses` | 42 | the offsets that base groups were given in topics that only their lanes read |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -131,7 +131,7 @@ pub use barriers::{Barrier, BarrierCommand, Barriers, Reshaped, Reshaping, Route
 pub(crate) use broadcast_pulls::SAVING_TIME;
 pub(crate) use broadcast_pulls::{BroadcastPulls, NewQueue};
 pub use broadcasters::{BroadcastPlace, BroadcastPlaces, Broadcaster, BroadcasterKey, Broadcasters, Clues};
-pub(crate) use bypasses::{Bypass, Bypasses, UNDECIDED_FEATURE_LEVEL};
+pub(crate) use bypasses::{BaseTopic, BypassCommand, Bypasses, UNDECIDED_FEATURE_LEVEL};
 pub(crate) use carried::CARRY_FEATURE_LEVEL;
 pub use carried::{Carried, CarryCommand, Parcel, QueueName};
 pub(crate) use child_offsets::CHILDREN_FEATURE_LEVEL;

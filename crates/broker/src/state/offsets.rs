@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::applied_reset::AppliedReset;
 use super::by_queue::QueueMap;
+use super::bypasses::BaseTopic;
 use super::child_offsets::{ChildOffsets, is_child};
 use super::deferred::{DEPLOYMENT_FEATURE_LEVEL, Deferred};
 use super::offset_commit::OffsetCommit;
@@ -238,6 +239,7 @@ impl Offsets {
 
     /// Sets the consumer offsets and records each as a pending reset, which blocks commits for its queue until it is cleared.
     fn reset(&self, commits: &[OffsetCommit]) {
+        self.deferred.bypasses.note_resets(commits);
         self.change_resets(|resets| {
             resets.count += 1;
             // Remove earlier pending resets of these queues first, because `commit` skips a queue that has one.
@@ -337,7 +339,7 @@ impl Table for Offsets {
             }
             OffsetCommand::ForgetTopic { group, topic } => {
                 self.change_names(|committed| committed.remove_topic_of_group(&group, &topic));
-                self.deferred.bypasses.change_all(|queues| queues.remove_topic_of_group(&group, &topic));
+                self.deferred.bypasses.forget(&BaseTopic::new(&group, &topic));
                 self.change_resets(|resets| resets.pending.remove_topic_of_group(&group, &topic));
             }
         }

@@ -44,10 +44,8 @@ impl Leftovers {
         let (topic, queue_id) = (record.topic(), record.queue_id().cast_unsigned());
         let offset = record.queue_offset().cast_unsigned();
         let cursor = state.pops.cursor_in(&self.base, topic, queue_id).filter(|_| self.are_offsets_final);
-        let is_passed = cursor.is_some_and(|cursor| {
-            let bypass = || state.deferred.bypasses.open(&self.base, topic, queue_id, cursor);
-            offset < cursor && !bypass().is_some_and(|bypass| bypass.contains(&offset))
-        });
+        let is_passed = Some(offset) < cursor
+            && !state.deferred.bypasses.get(&self.base, topic, queue_id).contains(&offset);
         if is_passed { Verdict::Pass } else { self.verdict }
     }
 }

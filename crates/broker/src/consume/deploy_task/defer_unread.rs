@@ -21,7 +21,7 @@ use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 use crate::state::{
-    Bypass, Bypasses, Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand,
+    BypassCommand, Bypasses, Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand,
     PopQueue, Pops, UNDECIDED_FEATURE_LEVEL,
 };
 
@@ -164,10 +164,8 @@ async fn pass_next<C: Connection>(
     if state.lanes.lane_set_of(&queue.group).is_some_and(|lane_set| lane_set.base == queue.group)
         && replica.group().feature_level() >= UNDECIDED_FEATURE_LEVEL
     {
-        marks = Some(Change::append::<Bypasses>(
-            marks,
-            &Bypass { queue: queue.clone(), offsets: unread.start..end },
-        )?);
+        let bypass = BypassCommand::Add { queue: queue.clone(), offsets: unread.start..end };
+        marks = Some(Change::append::<Bypasses>(marks, &bypass)?);
     }
     let change = Change::append::<Pops>(marks, &PopCommand::pass(queue.clone(), from..end, false))?;
     lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;

@@ -23,8 +23,8 @@ use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
 use crate::state::{
-    ContestedFilter, Departure, Deployments, LaneCommand, LaneSet, Lanes, Mark, NamedCommand,
-    SubscriptionGroup, Topic,
+    BaseTopic, BypassCommand, Bypasses, ContestedFilter, Departure, Deployments, LaneCommand, LaneSet, Lanes,
+    Mark, NamedCommand, SubscriptionGroup, Topic, UNDECIDED_FEATURE_LEVEL,
 };
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
@@ -215,6 +215,13 @@ async fn begin_added_topic<C: Connection>(
         leadership.write(entry).in_time().await?;
     }
     if !starts_at_first {
+        if !state.offsets.has_begun(base, &topic.name)
+            && state.groups.has(base)
+            && parts.replica.group().feature_level() >= UNDECIDED_FEATURE_LEVEL
+        {
+            let guess = BypassCommand::GuessStart(BaseTopic::new(base, &topic.name));
+            leadership.write(Entry::command::<Bypasses>(Purpose::Consumption, &guess)?).in_time().await?;
+        }
         return begin_at_lane(parts, leadership, base, lane, topic).await;
     }
     let name = topic.name.clone();

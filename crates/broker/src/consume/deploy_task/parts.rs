@@ -11,6 +11,7 @@ use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::owed::{Retries, is_bound, topics_of};
 use crate::consume::pop::PopService;
+use crate::consume::resets::OffsetResetter;
 use crate::counters::traffic::Traffic;
 use crate::error::Error;
 use crate::leader::Leadership;
@@ -28,6 +29,7 @@ pub(crate) struct DeployTaskParts<'a, C: Connection> {
     pub(crate) offsets: &'a PendingOffsets,
     pub(crate) queues: &'a Arc<QueueLookup>,
     pub(crate) retries: &'a Arc<Retries>,
+    pub(crate) resets: &'a OffsetResetter,
     pub(crate) pops: &'a PopService,
     pub(crate) delivery_control: &'a Arc<DeliveryControl>,
     pub(crate) traffic: &'a Traffic,

@@ -1,5 +1,5 @@
 //! Settles undecided messages. Once the base group has passed such a message, it is deferred if the filters of its consumers
-//! match it. Otherwise it is forgotten, unless it is in an open [bypass](crate::state::Bypasses).
+//! match it. Otherwise it is forgotten, unless it is in a [bypass](crate::state::Bypasses).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +23,7 @@ use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, OffsetSe
 /// This many full commands fit one change.
 const COMMANDS_PER_ENTRY_MAX: usize = 16;
 
-/// The first part of an open bypass, in which these filters want none of the `count` undecided messages.
+/// The first part of a bypass, in which these filters want none of the `count` undecided messages.
 #[derive(Default)]
 struct Unwanted {
     filters: Vec<Filter>,
@@ -85,8 +85,7 @@ impl Settlements {
             let Some(cursor) = cursor.filter(|_| takers.are_complete(state) && !filters.is_empty()) else {
                 continue;
             };
-            let bypass =
-                state.deferred.bypasses.open(base, &queue.topic, queue.queue_id, cursor).unwrap_or_default();
+            let bypass = state.deferred.bypasses.get(base, &queue.topic, queue.queue_id);
             known.review(filters, &bypass, &offsets);
             let before = offsets.within(first..known.offsets.start.min(cursor));
             let after = offsets.within(first.max(known.offsets.end)..cursor);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::drains::Drains;
+use super::guessed_starts::review_guessed_start;
 use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
 use super::parts::DeployTaskParts;
 use super::release::Releases;
@@ -52,6 +53,10 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
                 drains.publish(parts);
+                for pair in parts.replica.state().deferred.bypasses.guessed_starts() {
+                    let outcome = Box::pin(review_guessed_start(parts, &leadership, &pair)).await;
+                    finish(&pair.group, outcome.map(|()| false));
+                }
                 for group in settlements.groups(parts.replica) {
                     finish(&group, Box::pin(settlements.advance(parts, &leadership, &group)).await);
                 }

@@ -15,8 +15,9 @@ use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::state::{
-    DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, Named, NamedCommand, OffsetCommand, OffsetCommit,
-    Offsets, PopCommand, PopQueue, Pops, RetryCutoff, RetryCutoffs, SkipCause,
+    BaseTopic, BypassCommand, Bypasses, DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, Named,
+    NamedCommand, OffsetCommand, OffsetCommit, Offsets, PopCommand, PopQueue, Pops, RetryCutoff,
+    RetryCutoffs, SkipCause,
 };
 
 /// One change has at most this many commands that remove a cutoff or a queue's leases.
@@ -115,6 +116,10 @@ impl Retries {
         for (queue, _) in undecided.into_iter().filter(|(queue, _)| queue.topic == topic) {
             let forgotten = DeferredCommand::ForgetUndecided { queue, offsets: 0..u64::MAX };
             lock.write(Entry::command::<Deferred>(Purpose::FreeingSpace, &forgotten)?).in_time().await?;
+        }
+        if self.replica.state().deferred.bypasses.has_topic(group, topic) {
+            let forgotten = BypassCommand::Forget(BaseTopic::new(group, topic));
+            lock.write(Entry::command::<Bypasses>(Purpose::FreeingSpace, &forgotten)?).in_time().await?;
         }
         let popped = pair.queues(self.replica.state());
         let mut resets: Vec<_> = popped.flat_map(|name| self.ends_of(group, &name)).collect();

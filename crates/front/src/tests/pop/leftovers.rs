@@ -1,7 +1,8 @@
 //! Tests that a lane skips nothing that its base group turns out to want, and that it keeps nothing else.
 
+use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
-use raftmq_remoting::body::MessageModel;
+use raftmq_remoting::body::{ConsumeFromWhere, MessageModel};
 
 use super::deployments::{Puller, change, lag, pop_with};
 use super::lanes::start_lane_set;
@@ -82,15 +83,24 @@ async fn require_refund_for_base(f: &Fixture) {
     assert_eq!(undecided(f), 0);
 }
 
-/// Requires that G gets the refund, and that the coupon stays until G has passed as many messages as were bypassed, which is three.
+/// Requires that G gets the refund, and that the coupon stays, as no consumer of G has passed it.
 async fn require_bypassed_refund_for_base(f: &Fixture) {
     let mut returned = return_for_refund(f).await;
-    f.client().await.store(&["paid"; 3]).await;
-    returned.commit("T", 6).await;
+    f.client().await.store(&["other"; 10]).await;
+    returned.commit("T", 14).await;
     assert_eq!(returned.pull("%RETRY%G", 1, 2000).await, (vec![], 1));
     assert_eq!(undecided(f), 1);
-    returned.commit("T", 7).await;
-    f.wait_until(|f| undecided(f) == 0).await;
+}
+
+/// Lets only a canary that starts at the end read T, after the message "before".
+async fn start_topic_of_canary() -> (Fixture, [Puller; 2]) {
+    let (f, _) = start_with(&["before"]).await;
+    let elsewhere = Puller::push(&f, "G", "elsewhere", &[("U", "*")]).await;
+    start_lane(&f, "0%").await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+    assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["paid"]);
+    assert_eq!((undecided(&f), lag(&f, "G")), (2, 0));
+    (f, [elsewhere, canary])
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -234,12 +244,7 @@ async fn broadcaster_does_not_decide_for_a_stopped_base_group() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn base_group_that_adds_the_topic_of_its_canary_with_a_wider_filter_gets_the_rest() {
-    let (f, _) = start_with(&["before"]).await;
-    let elsewhere = Puller::push(&f, "G", "elsewhere", &[("U", "*")]).await;
-    start_lane(&f, "0%").await;
-    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
-    assert_eq!(canary.collect("%RETRY%L", 0, 1).await, ["paid"]);
-    assert_eq!((undecided(&f), lag(&f, "G")), (2, 0));
+    let (f, [elsewhere, _canary]) = start_topic_of_canary().await;
     stop(&f, elsewhere).await;
     stop(&f, run_narrow_base(&f, "G").await).await;
     require_bypassed_refund_for_base(&f).await;
@@ -301,7 +306,7 @@ async fn reset_of_the_base_group_to_the_end_skips_what_its_lane_has_left() {
     let f = start_lane_of_stopped_base("100%").await;
     let _canary = run_canary(&f).await;
     let topic = f.state.topics.get("T").unwrap();
-    let end = raftmq_broker::consume::resets::OffsetTarget::End;
+    let end = OffsetTarget::End;
     f.broker.context.broker.resets().reset_group_offsets("G", &topic, None, end, true).await.unwrap();
     assert_eq!(undecided(&f), 0);
     f.stop().await;
@@ -336,7 +341,7 @@ async fn replay_forgets_the_undecided_messages_that_the_lane_meets_again() {
     let f = start_lane_of_stopped_base("100%").await;
     let _canary = run_canary(&f).await;
     let topic = f.state.topics.get("T").unwrap();
-    let coupon = raftmq_broker::consume::resets::OffsetTarget::Offset(3);
+    let coupon = OffsetTarget::Offset(3);
     f.broker.context.broker.resets().reset_group_offsets("L", &topic, Some(0), coupon, true).await.unwrap();
     assert_eq!(undecided(&f), 1);
     f.stop().await;
@@ -360,5 +365,33 @@ async fn copy_of_a_base_group_gets_the_undecided_messages_of_its_lane() {
     copy.commit("T", 4).await;
     f.wait_until(|f| f.state.deferred.undecided.count_of("C") == 0).await;
     assert_eq!((f.state.deferred.count_of("C"), copy.pull("%RETRY%C", 0, 0).await.0), (0, vec![]));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_starts_at_the_first_message_gets_the_history_of_a_topic_that_its_canary_began() {
+    let (f, consumers) = start_topic_of_canary().await;
+    drop(consumers);
+    let f = f.restart().await;
+    let data =
+        ConsumerData { consume_from_where: ConsumeFromWhere::FirstOffset, ..consumer("G", &[("T", "*", 1)]) };
+    let mut adopter = f.client().await;
+    adopter.call_ok(heartbeat("adopter", data)).await;
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(0)).await;
+    assert_eq!(undecided(&f), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lane_that_is_rewound_keeps_nothing_that_its_base_group_has_skipped() {
+    let f = drop_topic().await;
+    let mut canary = run_canary(&f).await;
+    let _narrow = run_narrow_base(&f, "G").await;
+    let topic = f.state.topics.get("T").unwrap();
+    let resets = f.broker.context.broker.resets();
+    resets.reset_group_offsets("G", &topic, None, OffsetTarget::End, true).await.unwrap();
+    resets.reset_group_offsets("L", &topic, Some(0), OffsetTarget::Offset(1), true).await.unwrap();
+    assert_eq!(canary.collect("T", 4, 1).await, ["paid"]);
+    assert_eq!(undecided(&f), 0);
     f.stop().await;
 }

@@ -1,0 +1,28 @@
+//! Lets a base group choose its own start in a topic that the deploy task has begun for it at the end, as a lane did.
+
+use raftmq_raft::Purpose;
+
+use super::parts::DeployTaskParts;
+use super::release::Takers;
+use crate::clients::Connection;
+use crate::error::Error;
+use crate::leader::{Entry, Leadership};
+use crate::state::{BaseTopic, BypassCommand, Bypasses};
+
+/// Ends a guessed start once the base group subscribes to the topic. If it starts at the first message, it is rewound.
+pub(super) async fn review_guessed_start<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &Leadership,
+    pair: &BaseTopic,
+) -> Result<(), Error> {
+    let BaseTopic { group, topic } = pair;
+    let is_subscribed = Takers::of(parts, group).filters_of(topic).next().is_some();
+    let Some(topic) = parts.replica.state().topics.get(topic).filter(|_| is_subscribed) else {
+        return Ok(());
+    };
+    if parts.clients.starts_at_first_message(group, &topic.name) {
+        return Box::pin(parts.resets.rewind_to_first(group, &topic)).await;
+    }
+    let command = BypassCommand::ConfirmStart(pair.clone());
+    leadership.write(Entry::command::<Bypasses>(Purpose::Consumption, &command)?).in_time().await.map(|_| ())
+}
