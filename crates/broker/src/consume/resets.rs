@@ -30,9 +30,9 @@ use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, is_retry_queue, popped_topic};
 use crate::replica::Replica;
 use crate::state::{
-    BypassCommand, Bypasses, DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred, DeferredCommand,
-    FloorCommand, Incident, Mark, OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue, ResetFloors,
-    SubscriptionGroup, Topic,
+    BaseTopic, BypassCommand, Bypasses, DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred,
+    DeferredCommand, FloorCommand, Incident, Mark, OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue,
+    ResetFloors, SubscriptionGroup, Topic,
 };
 
 /// mqadmin sends "now" as a time, which it reads a second or two before its request. An older time is one that somebody has
@@ -145,9 +145,17 @@ impl OffsetResetter {
         self.reset_lane_set(group, topic, queue_id, target, Movement::Rewind).await
     }
 
-    /// Rewinds a consumer group, but not its lanes, to the first message of a topic.
-    pub(crate) async fn rewind_to_first(&self, group: &str, topic: &Topic) -> Result<(), Error> {
-        self.reset_one_group(group, topic, None, OffsetTarget::Time(0), Movement::Rewind).await.map(|_| ())
+    /// Rewinds a consumer group, but not its lanes, to the first message of a queue.
+    pub(crate) async fn rewind_to_first(
+        &self,
+        group: &str,
+        topic: &Topic,
+        queue_id: u32,
+    ) -> Result<(), Error> {
+        let queue_id = Some(queue_id.cast_signed());
+        self.reset_one_group(group, topic, queue_id, OffsetTarget::Time(0), Movement::Rewind)
+            .await
+            .map(|_| ())
     }
 
     /// Resets a consumer group and its lanes, and returns the offsets of the consumer group.
@@ -448,7 +456,13 @@ impl OffsetResetter {
             (!offsets.is_empty())
                 .then(|| BypassCommand::Add { queue: PopQueue::new(destination, topic, *queue_id), offsets })
         };
-        let bypasses: Vec<_> = resets.iter().filter_map(bypass_of).collect();
+        let mut bypasses: Vec<_> = resets.iter().filter_map(bypass_of).collect();
+        for (BaseTopic { group, topic }, chosen_queues) in state.deferred.bypasses.guessed_starts() {
+            if group == source && is_copied(&topic) && !state.offsets.has_begun(destination, &topic) {
+                let pair = BaseTopic::new(destination, &topic);
+                bypasses.push(BypassCommand::GuessStart { pair, chosen_queues });
+            }
+        }
         let mut carried: Vec<_> = holders.iter().flat_map(|group| self.carried_leases(group)).collect();
         carried.retain(|(queue, _)| is_copied(&queue.topic));
         let retries: Vec<_> =

@@ -3,7 +3,7 @@
 //! A *bypass* is the range of offsets over which it has moved the base group in one queue. No filter of the base group has met
 //! these messages, although they are behind its offset. A *guessed start* is a topic that it has begun at the end, as a lane did.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -32,6 +32,9 @@ impl BaseTopic {
     }
 }
 
+/// Each guessed start, with the ids of the queues in which a reset has chosen the start since.
+type GuessedStarts = BTreeMap<BaseTopic, BTreeSet<u32>>;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum BypassCommand {
     /// Widens the bypass of a queue, so that it has these offsets too.
@@ -39,8 +42,11 @@ pub(crate) enum BypassCommand {
         queue: PopQueue,
         offsets: Range<u64>,
     },
-    GuessStart(BaseTopic),
-    /// Ends a guessed start, because the base group has subscribed and wants no earlier one.
+    GuessStart {
+        pair: BaseTopic,
+        chosen_queues: BTreeSet<u32>,
+    },
+    /// Ends a guessed start, because the base group's own start is in place.
     ConfirmStart(BaseTopic),
     Forget(BaseTopic),
 }
@@ -48,13 +54,13 @@ pub(crate) enum BypassCommand {
 #[derive(Clone, Debug, Default)]
 struct Content {
     queues: QueueMap<Range<u64>>,
-    guessed_starts: BTreeSet<BaseTopic>,
+    guessed_starts: GuessedStarts,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BypassesImage {
     queues: Vec<(PopQueue, Range<u64>)>,
-    guessed_starts: BTreeSet<BaseTopic>,
+    guessed_starts: GuessedStarts,
 }
 
 /// The entries are deleted together with the offsets of their consumer group.
@@ -78,7 +84,7 @@ impl Bypasses {
         self.content.read().queues.has_topic(group, topic)
     }
 
-    pub(crate) fn guessed_starts(&self) -> BTreeSet<BaseTopic> {
+    pub(crate) fn guessed_starts(&self) -> GuessedStarts {
         self.content.read().guessed_starts.clone()
     }
 
@@ -86,7 +92,9 @@ impl Bypasses {
     pub(super) fn note_resets(&self, resets: &[OffsetCommit]) {
         let Content { queues, guessed_starts } = &mut *self.content.write();
         for OffsetCommit { group, topic, queue_id, offset } in resets {
-            guessed_starts.remove(&BaseTopic::new(group, topic));
+            if let Some(chosen_queues) = guessed_starts.get_mut(&BaseTopic::new(group, topic)) {
+                chosen_queues.insert(*queue_id);
+            }
             if let Some(bypass) = queues.get_mut(group, topic, *queue_id) {
                 bypass.end = bypass.end.min(*offset);
                 queues.remove_value_if(group, topic, *queue_id, |bypass| bypass.is_empty());
@@ -103,13 +111,13 @@ impl Bypasses {
     pub(super) fn forget_topic(&self, topic: &str) {
         let mut content = self.content.write();
         content.queues.remove_topic(topic);
-        content.guessed_starts.retain(|pair| pair.topic != topic);
+        content.guessed_starts.retain(|pair, _| pair.topic != topic);
     }
 
     pub(super) fn forget_group(&self, group: &str) {
         let mut content = self.content.write();
         content.queues.remove_group(group);
-        content.guessed_starts.retain(|pair| pair.group != group);
+        content.guessed_starts.retain(|pair, _| pair.group != group);
     }
 }
 
@@ -129,7 +137,7 @@ impl Table for Bypasses {
         match command {
             // The topic was deleted while the command was in flight.
             BypassCommand::Add { queue: PopQueue { topic, .. }, .. }
-            | BypassCommand::GuessStart(BaseTopic { topic, .. })
+            | BypassCommand::GuessStart { pair: BaseTopic { topic, .. }, .. }
                 if !self.topics.has(&topic) => {}
             BypassCommand::Add { queue, offsets } => {
                 let (group, topic, queue_id) = queue.key();
@@ -138,8 +146,8 @@ impl Table for Bypasses {
                 let joined = earlier.start.min(offsets.start)..earlier.end.max(offsets.end);
                 queues.insert(group, topic, queue_id, joined);
             }
-            BypassCommand::GuessStart(pair) => {
-                self.content.write().guessed_starts.insert(pair);
+            BypassCommand::GuessStart { pair, chosen_queues } => {
+                self.content.write().guessed_starts.insert(pair, chosen_queues);
             }
             BypassCommand::ConfirmStart(pair) => {
                 self.content.write().guessed_starts.remove(&pair);
@@ -186,7 +194,6 @@ mod tests {
         let bypasses = &state.deferred.bypasses;
         let add = |offsets| {
             bypasses.apply(BypassCommand::Add { queue: PopQueue::new("g", "t", 0), offsets }).unwrap();
-            bypasses.apply(BypassCommand::GuessStart(BaseTopic::new("g", "t"))).unwrap();
         };
         let reset = |offset| {
             OffsetCommand::Reset(vec![OffsetCommit {
@@ -198,12 +205,16 @@ mod tests {
         };
         add(10..15);
         add(15..20);
-        assert_eq!((bypasses.get("g", "t", 0), bypasses.guessed_starts().len()), (10..20, 1));
+        assert_eq!(bypasses.get("g", "t", 0), 10..20);
         state.offsets.apply(reset(12)).unwrap();
-        assert_eq!((bypasses.get("g", "t", 0), bypasses.guessed_starts().len()), (10..12, 0));
+        assert_eq!(bypasses.get("g", "t", 0), 10..12);
+        state.offsets.apply(reset(10)).unwrap();
+        assert!(!bypasses.has_image());
         let forgotten = OffsetCommand::ForgetTopic { group: "g".into(), topic: "t".into() };
-        for command in [reset(10), forgotten, OffsetCommand::ForgetGroup("g".into())] {
+        for command in [forgotten, OffsetCommand::ForgetGroup("g".into())] {
             add(12..13);
+            let pair = BaseTopic::new("g", "t");
+            bypasses.apply(BypassCommand::GuessStart { pair, chosen_queues: BTreeSet::new() }).unwrap();
             state.offsets.apply(command).unwrap();
             assert!(!bypasses.has_image());
         }

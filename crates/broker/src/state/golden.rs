@@ -389,7 +389,13 @@ fn changes() -> Vec<(&'static str, Change)> {
         ),
         ("bypasses forgotten", change::<Bypasses>(BypassCommand::Forget(BaseTopic::new("g", "t")))),
         ("start confirmed", change::<Bypasses>(BypassCommand::ConfirmStart(BaseTopic::new("g", "t")))),
-        ("start guessed", change::<Bypasses>(BypassCommand::GuessStart(BaseTopic::new("b", "t")))),
+        (
+            "start guessed",
+            change::<Bypasses>(BypassCommand::GuessStart {
+                pair: BaseTopic::new("b", "t"),
+                chosen_queues: [2].into(),
+            }),
+        ),
         (
             "messages bypassed",
             change::<Bypasses>(BypassCommand::Add { queue: PopQueue::new("g", "t", 3), offsets: 4..9 }),

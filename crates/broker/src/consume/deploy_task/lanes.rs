@@ -1,7 +1,7 @@
 //! The deploy task's work for lanes: it gives them their offsets, ends those that are idle, serves the topics that only
 //! some members of a lane set read, and forgets their old rules.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -219,7 +219,10 @@ async fn begin_added_topic<C: Connection>(
             && state.groups.has(base)
             && parts.replica.group().feature_level() >= UNDECIDED_FEATURE_LEVEL
         {
-            let guess = BypassCommand::GuessStart(BaseTopic::new(base, &topic.name));
+            let guess = BypassCommand::GuessStart {
+                pair: BaseTopic::new(base, &topic.name),
+                chosen_queues: BTreeSet::new(),
+            };
             leadership.write(Entry::command::<Bypasses>(Purpose::Consumption, &guess)?).in_time().await?;
         }
         return begin_at_lane(parts, leadership, base, lane, topic).await;

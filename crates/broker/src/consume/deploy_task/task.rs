@@ -53,8 +53,9 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
                 drains.publish(parts);
-                for pair in parts.replica.state().deferred.bypasses.guessed_starts() {
-                    let outcome = Box::pin(review_guessed_start(parts, &leadership, &pair)).await;
+                for (pair, chosen_queues) in parts.replica.state().deferred.bypasses.guessed_starts() {
+                    let outcome =
+                        Box::pin(review_guessed_start(parts, &leadership, &pair, &chosen_queues)).await;
                     finish(&pair.group, outcome.map(|()| false));
                 }
                 for group in settlements.groups(parts.replica) {

@@ -92,6 +92,18 @@ async fn require_bypassed_refund_for_base(f: &Fixture) {
     assert_eq!(undecided(f), 1);
 }
 
+/// Lets a consumer subscribe to T from its first message, and requires that its consumer group goes back there.
+async fn require_rewind(f: &Fixture, group: &str) {
+    assert!(f.state.offsets.get(group, "T", 0) > Some(0));
+    let data = ConsumerData {
+        consume_from_where: ConsumeFromWhere::FirstOffset,
+        ..consumer(group, &[("T", "*", 1)])
+    };
+    let mut adopter = f.client().await;
+    adopter.call_ok(heartbeat("adopter", data)).await;
+    f.wait_until(|f| f.state.offsets.get(group, "T", 0) == Some(0)).await;
+}
+
 /// Lets only a canary that starts at the end read T, after the message "before".
 async fn start_topic_of_canary() -> (Fixture, [Puller; 2]) {
     let (f, _) = start_with(&["before"]).await;
@@ -373,12 +385,33 @@ async fn base_group_that_starts_at_the_first_message_gets_the_history_of_a_topic
     let (f, consumers) = start_topic_of_canary().await;
     drop(consumers);
     let f = f.restart().await;
-    let data =
-        ConsumerData { consume_from_where: ConsumeFromWhere::FirstOffset, ..consumer("G", &[("T", "*", 1)]) };
-    let mut adopter = f.client().await;
-    adopter.call_ok(heartbeat("adopter", data)).await;
-    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(0)).await;
+    let mut idle = Puller::push(&f, "G", "idle", &[("T", "paid")]).await;
+    idle.pull("%RETRY%G", 0, 2000).await;
+    stop(&f, idle).await;
+    require_rewind(&f, "G").await;
     assert_eq!(undecided(&f), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_that_starts_at_the_first_message_gets_the_history_of_a_topic_that_a_canary_began() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    change(&f, "C", &[]).await.unwrap();
+    let broker = &f.broker.context.broker;
+    broker.copy_offsets(broker.check_offset_copy("G", "C").unwrap(), |_| true).await.unwrap();
+    require_rewind(&f, "C").await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_of_one_queue_chooses_the_start_only_there() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    let topic = f.state.topics.get("T").unwrap();
+    let resets = f.broker.context.broker.resets();
+    resets.reset_group_offsets("G", &topic, Some(1), OffsetTarget::End, true).await.unwrap();
+    let chosen = f.state.offsets.pending_reset("G", "T", 1);
+    require_rewind(&f, "G").await;
+    assert_eq!(f.state.offsets.pending_reset("G", "T", 1), chosen);
     f.stop().await;
 }
 
