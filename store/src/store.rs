@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use raftmq_world::HistogramCounts;
 
 use crate::dispatch::checkpoint::{self, CheckpointScheduler};
@@ -104,8 +104,8 @@ pub struct Store {
     failures: Arc<Failures>,
     /// A view was found to contradict the log, so the next startup rebuilds all views.
     needs_view_rebuild: Arc<AtomicBool>,
-    /// The lock on the directory. [`Self::close`] releases it.
-    lock: Mutex<Option<Box<dyn Any + Send>>>,
+    /// The lock on the directory. [`Self::close`] releases it once nobody [keeps the store open](Self::keep_open).
+    lock: RwLock<Option<Box<dyn Any + Send + Sync>>>,
 }
 
 /// The input for the last part of startup, which finds the next queue offset of every queue; see [`Store::finish_start`].
@@ -257,6 +257,7 @@ impl Store {
 
     /// Replaces a small file in the data directory durably.
     pub fn write_file(&self, name: &str, content: &[u8]) -> Result<(), StoreError> {
+        let _open = self.keep_open()?;
         let path = self.dir.join(name);
         self.disk.replace(&path, content).map_err(StoreError::io("write", &path))
     }
@@ -307,10 +308,20 @@ impl Store {
         self.reput.dispatched() >= self.reput.committed()
     }
 
+    /// Returns a guard that delays [`close`](Self::close), for a caller that changes files on its own thread. Such a job goes on
+    /// when its task is aborted, and would otherwise change the files of the next store in this directory.
+    ///
+    /// # Errors
+    /// The store is closed.
+    pub(crate) fn keep_open(&self) -> Result<impl Sized, StoreError> {
+        RwLockReadGuard::try_map(self.lock.read_recursive(), Option::as_ref)
+            .map_err(|_| StoreError::Stopped("it was closed".to_owned()))
+    }
+
     /// Stops the background work, makes everything durable and records a clean stop. Nothing can be appended after that. The
     /// directory can be opened again. A second call does nothing. Must not be called from callbacks and listeners.
     pub fn close(&self) -> Result<(), StoreError> {
-        let Some(_lock) = self.lock.lock().take() else { return Ok(()) };
+        let Some(_lock) = self.lock.write().take() else { return Ok(()) };
         // The steps that fill the views stop first, because the last checkpoint needs the flusher.
         self.stop_views(StopMode::Checkpoint);
         let closed = self.flusher.close();
@@ -340,7 +351,7 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        if self.lock.lock().is_none() {
+        if self.lock.get_mut().is_none() {
             return;
         }
         self.stop_views(StopMode::Immediate);

@@ -43,6 +43,7 @@ impl Store {
 
     /// Removes the ConsumeQueue files whose messages have all expired. May block on disk I/O.
     pub fn remove_expired_queue_files(&self) -> Result<(), StoreError> {
+        let _open = self.keep_open()?;
         self.queues.drop_below(self.queues.expired_end().min(self.snapshots.checkpoint_position()))
     }
 
@@ -64,6 +65,7 @@ impl Store {
     /// Removes the log before a snapshot durably. Readers that hold a slice of the removed part can continue. This can take a
     /// long time.
     pub fn remove_below(&self, snapshot: &SegmentSnapshot) -> Result<(), StoreError> {
+        let _open = self.keep_open()?;
         self.log.remove_below(snapshot.log_end, self.disk_space.can_grow_log())?;
         self.snapshots.remove_below(snapshot.start())?;
         self.snapshots.keep_copy(snapshot);
@@ -72,6 +74,7 @@ impl Store {
 
     /// Makes the next startup replace the log and all views by a snapshot, or by an empty log if it is `None`.
     pub fn schedule_restore(&self, snapshot: Option<&SegmentSnapshot>) -> Result<(), StoreError> {
+        let _open = self.keep_open()?;
         if self.check_disk_space().is_err() {
             // The restore writes its snapshot twice before it deletes anything.
             self.snapshots.remove_after(self.min_physical_offset())?;

@@ -4,10 +4,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier, mpsc};
+use std::time::Duration;
 
-use raftmq_store::{EntryId, FrameKind};
+use raftmq_store::{EntryId, FrameKind, StoreError};
 use raftmq_world::{Disk, DiskLayer, DiskUsage, OsDisk};
 
 use crate::crash_disk::{CrashDisk, Faults, SeededRandom};
@@ -362,5 +363,64 @@ fn failed_deletion_leaves_no_gap_between_segments() {
     expire(&store);
     store.close().unwrap();
     drop(store);
+    assert_eq!(open(dir).min_physical_offset(), 3 * SEGMENT);
+}
+
+#[test]
+fn closed_store_changes_no_files() {
+    let dir = temp_dir();
+    let dir = dir.path();
+    create_filled_store(dir);
+    let store = open(dir);
+    store.queues.expire(SEGMENT);
+    let snapshot = store.snapshot(SEGMENT).unwrap();
+    store.close().unwrap();
+    let before = read_all_files(dir);
+    for late in [
+        store.remove_below(&snapshot),
+        store.remove_expired_queue_files(),
+        store.schedule_restore(None),
+        store.write_file("peers", b"late"),
+    ] {
+        assert!(matches!(late, Err(StoreError::Stopped(_))), "{late:?}");
+    }
+    assert!(read_all_files(dir) == before);
+}
+
+/// A disk that waits twice at its barrier before it deletes the snapshot of the second segment.
+#[derive(Debug)]
+struct PausingDisk(Barrier);
+
+impl DiskLayer for PausingDisk {
+    fn below(&self) -> &dyn Disk {
+        &OsDisk
+    }
+    fn remove(&self, path: &Path) -> std::io::Result<()> {
+        if path.ends_with(format!("bases/{SEGMENT:020}")) {
+            self.0.wait();
+            self.0.wait();
+        }
+        OsDisk.remove(path)
+    }
+}
+
+#[test]
+fn closing_waits_for_a_removal_of_segments() {
+    let dir = temp_dir();
+    let dir = dir.path();
+    create_filled_store(dir);
+    let disk = Arc::new(PausingDisk(Barrier::new(2)));
+    let store = open_on(&(disk.clone() as Arc<dyn Disk>), dir).unwrap();
+    let (closed, on_closed) = mpsc::channel();
+    let early = std::thread::scope(|scope| {
+        scope.spawn(|| expire(&store));
+        disk.0.wait();
+        scope.spawn(|| closed.send(store.close()).unwrap());
+        let early = on_closed.recv_timeout(Duration::from_millis(500));
+        disk.0.wait();
+        early
+    });
+    assert!(early.is_err(), "the directory was unlocked during the removal");
+    on_closed.recv().unwrap().unwrap();
     assert_eq!(open(dir).min_physical_offset(), 3 * SEGMENT);
 }

@@ -50,6 +50,7 @@ impl TimerIndex {
         if corrupt.is_empty() {
             return Ok(false);
         }
+        let _open = store.keep_open()?;
         let mut intact = BTreeSet::new();
         for (id, (files, written)) in &corrupt {
             read(files, *id, *written, |entry| _ = intact.insert(entry.queue_offset), |_| Ok(()))?;
