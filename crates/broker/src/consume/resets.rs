@@ -456,13 +456,8 @@ impl OffsetResetter {
             (!offsets.is_empty())
                 .then(|| BypassCommand::Add { queue: PopQueue::new(destination, topic, *queue_id), offsets })
         };
-        let mut bypasses: Vec<_> = resets.iter().filter_map(bypass_of).collect();
-        for (BaseTopic { group, topic }, chosen_queues) in state.deferred.bypasses.guessed_starts() {
-            if group == source && is_copied(&topic) && !state.offsets.has_begun(destination, &topic) {
-                let pair = BaseTopic::new(destination, &topic);
-                bypasses.push(BypassCommand::GuessStart { pair, chosen_queues });
-            }
-        }
+        let bypasses: Vec<_> = resets.iter().filter_map(bypass_of).collect();
+        let guesses = self.copied_guesses(source, destination, is_copied);
         let mut carried: Vec<_> = holders.iter().flat_map(|group| self.carried_leases(group)).collect();
         carried.retain(|(queue, _)| is_copied(&queue.topic));
         let retries: Vec<_> =
@@ -470,6 +465,9 @@ impl OffsetResetter {
         drop(lock);
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
+        // A repetition after a failure has to know that the destination has not chosen its offsets. The resets count as such a
+        // choice, so the guesses are written again after them.
+        write_bypasses(&leadership, &guesses).await?;
         let lanes = state.lanes.lane_set_of(destination).filter(|_| source != destination);
         for lane in lanes.iter().flat_map(|lane_set| lane_set.lanes()).collect::<Vec<_>>() {
             let own =
@@ -482,15 +480,31 @@ impl OffsetResetter {
             self.replica.record_event(Incident::Reset { group: destination.to_owned(), topic });
         }
         copy_sets(&leadership, deferred, destination, Mark::Deferred).await?;
-        for bypass in bypasses {
-            leadership.write(Entry::command::<Bypasses>(Purpose::Ordinary, &bypass)?).in_time().await?;
-        }
+        write_bypasses(&leadership, &[guesses, bypasses].concat()).await?;
         copy_sets(&leadership, undecided, destination, Mark::Undecided).await?;
         for (queue, offsets) in carried {
             let queue = PopQueue { group: destination.to_owned(), ..queue };
             self.copy_to_retries(&leadership.lock_copies().await, &queue, &offsets).await?;
         }
         Box::pin(self.retries.bequeath(&mut leadership, retries, destination, is_selected)).await
+    }
+
+    /// Returns the commands that copy the guessed starts of `source`, for the topics that `destination` has not begun by itself.
+    fn copied_guesses(
+        &self,
+        source: &str,
+        destination: &str,
+        is_copied: impl Fn(&str) -> bool,
+    ) -> Vec<BypassCommand> {
+        let state = self.replica.state();
+        let guesses = state.deferred.bypasses.guessed_starts();
+        let of_source = guesses.iter().filter(|(own, _)| own.group == source && is_copied(&own.topic));
+        let copies = of_source.filter_map(|(own, chosen_queues)| {
+            let pair = BaseTopic::new(destination, &own.topic);
+            (guesses.contains_key(&pair) || !state.offsets.has_begun(destination, &own.topic))
+                .then(|| BypassCommand::GuessStart { pair, chosen_queues: chosen_queues.clone() })
+        });
+        copies.collect()
     }
 
     async fn unstored_starts(&self, group: &str, topics: Vec<String>) -> Result<Vec<OffsetCommit>, Error> {
@@ -635,6 +649,13 @@ fn dead_letter_of(
                 .to_owned(),
         )
     })
+}
+
+async fn write_bypasses(leadership: &Leadership, commands: &[BypassCommand]) -> Result<(), Error> {
+    for command in commands {
+        leadership.write(Entry::command::<Bypasses>(Purpose::Ordinary, command)?).in_time().await?;
+    }
+    Ok(())
 }
 
 /// Adds sets of deferred or undecided messages to those of another consumer group.

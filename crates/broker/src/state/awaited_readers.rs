@@ -1,8 +1,8 @@
 //! The table of the readers that are owed a topic's messages, and have no place in it here. By default, such a reader would start
 //! at the end of this broker group's queues, and skip what they have got meanwhile.
 //!
-//! Most have begun the topic on another broker group. The others are *subscribers*: they have sent a heartbeat here, or were
-//! reading a topic that has been recreated.
+//! Most have begun the topic on another broker group. The others are *subscribers*: they have sent a heartbeat here, were
+//! reading a topic that has been recreated, or have a lane that reads the topic.
 
 use std::sync::Arc;
 

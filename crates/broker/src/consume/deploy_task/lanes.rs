@@ -9,12 +9,12 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
+use super::base_starts::await_base_group;
 use super::defer_unread::{defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
 use super::take_over::{take_dead_letters, take_marked};
 use crate::clients::Connection;
-use crate::clients::readers::Protocol;
 use crate::consume::deploy::{OtherFilter, Presence};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
@@ -149,14 +149,11 @@ fn topics_of_lane<C: Connection>(parts: &DeployTaskParts<'_, C>, base: &str, lan
 fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, topic: &str) -> bool {
     let is_known =
         parts.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty());
-    let is_read = [Protocol::Pull, Protocol::Pop]
-        .into_iter()
-        .any(|protocol| parts.offsets.readers.reads(protocol, member, topic));
     let other_filters = parts.delivery_control.other_filters(member, topic);
     let has_left = |other_filter: &OtherFilter| {
         other_filter.relative.is_some() || matches!(other_filter.presence, Presence::Departed(_))
     };
-    is_known && !is_read && other_filters.iter().all(has_left)
+    is_known && !parts.reads(member, topic) && other_filters.iter().all(has_left)
 }
 
 /// Defers the next messages that running members own in topics to which only other members subscribe. Returns true if more
@@ -174,6 +171,9 @@ pub(super) async fn serve_unread_topics<C: Connection>(
             let is_start_known = starts_at_first || parts.clients.starts_at_queue_end(lane, &topic.name);
             if is_start_known && leaves_unread(parts, base, &topic.name) {
                 Box::pin(begin_added_topic(parts, leadership, base, lane, &topic, starts_at_first)).await?;
+            }
+            if parts.reads(lane, &topic.name) {
+                Box::pin(await_base_group(parts, leadership, lane_set, lane, &topic.name)).await?;
             }
         }
     }

@@ -9,16 +9,16 @@
 //! | `release` | delivers deferred messages |
 //! | `lanes` | gives lanes their offsets, ends idle ones, and forgets their old rules |
 //! | `defer_unread` | defers the messages that their owner in a lane set will not read |
-//! | `guessed_starts` | lets a base group choose its start in a topic that a lane has begun |
+//! | `base_starts` | keeps a base group's start in a topic that a lane has begun |
 //! | `take_over` | gives a base group the dead letters and the deferred messages of an ended lane |
 //! | `drains` | ends the drains of processes that have ended |
 //! | `inherited` | the consumer groups whose consumers a new leader may not know yet |
 //! | `parts` | the parts of the broker that the steps use |
 
+mod base_starts;
 mod defer_unread;
 mod drains;
 mod filters;
-mod guessed_starts;
 mod inherited;
 mod lanes;
 mod parts;

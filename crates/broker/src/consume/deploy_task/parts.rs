@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raftmq_message::topic::dlq_topic;
 use raftmq_store::StoreError;
 
+use crate::clients::readers::Protocol;
 use crate::clients::{ClientRegistry, Connection};
 use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
@@ -49,6 +50,13 @@ impl<C: Connection> DeployTaskParts<'_, C> {
                 && !is_bound(self.replica, group, name)
         });
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
+    }
+
+    /// Returns true if a consumer group pulls or pops a topic now.
+    pub(super) fn reads(&self, group: &str, topic: &str) -> bool {
+        [Protocol::Pull, Protocol::Pop]
+            .into_iter()
+            .any(|protocol| self.offsets.readers.reads(protocol, group, topic))
     }
 
     /// Returns true if a consumer group has consumed the messages of a topic before a physical offset.

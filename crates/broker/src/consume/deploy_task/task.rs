@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use super::base_starts::review_guessed_start;
 use super::drains::Drains;
-use super::guessed_starts::review_guessed_start;
 use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
 use super::parts::DeployTaskParts;
 use super::release::Releases;

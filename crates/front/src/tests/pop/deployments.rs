@@ -21,6 +21,17 @@ impl Puller {
         Self::join(f, group, id, &[topics, &[(&retries, "*")]].concat()).await
     }
 
+    /// Subscribes to all of T, from its first message.
+    pub(super) async fn from_first(f: &Fixture, group: &'static str, id: &str) -> Self {
+        let data = ConsumerData {
+            consume_from_where: raftmq_remoting::body::ConsumeFromWhere::FirstOffset,
+            ..consumer(group, &[("T", "*", 1), (&format!("%RETRY%{group}"), "*", 1)])
+        };
+        let mut client = f.client().await;
+        client.call_ok(heartbeat(id, data)).await;
+        Self { client, group }
+    }
+
     pub(super) async fn join(f: &Fixture, group: &'static str, id: &str, topics: &[(&str, &str)]) -> Self {
         let subscriptions: Vec<_> = topics.iter().map(|(topic, filter)| (*topic, *filter, 1)).collect();
         let mut client = f.client().await;
@@ -480,9 +491,9 @@ async fn end_of_a_queue_is_unwanted_once_it_is_pulled_and_its_last_matching_mess
     f.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn first_pop_in_an_old_topic_gets_all_that_has_arrived_since_the_subscription() {
-    let (f, mut client) = start_with(&["expired"]).await;
+/// Starts a broker whose topic T is old, because its only message has expired.
+pub(super) async fn start_with_old_topic() -> (Fixture, Client) {
+    let (f, client) = start_with(&["expired"]).await;
     let broker = &f.broker.context.broker;
     let topic = raftmq_broker::state::Topic::clone(&f.state.topics.get("T").unwrap());
     let mut expiring = topic.clone();
@@ -491,6 +502,12 @@ async fn first_pop_in_an_old_topic_gets_all_that_has_arrived_since_the_subscript
     broker.retention().request_scan().unwrap();
     f.wait_until(|f| f.group.store().queue("T", 0).is_some_and(|queue| queue.min_offset() == 1)).await;
     store_topic(broker, topic).await.unwrap();
+    (f, client)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_pop_in_an_old_topic_gets_all_that_has_arrived_since_the_subscription() {
+    let (f, mut client) = start_with_old_topic().await;
     let _subscriber = Puller::join(&f, "G", "simple", &[("T", "*")]).await;
     let subscribed_ms = f.group.clock().now_ms();
     f.wait_until(|f| f.group.clock().now_ms() > subscribed_ms + 50).await;

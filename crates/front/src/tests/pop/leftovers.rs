@@ -2,9 +2,9 @@
 
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
-use raftmq_remoting::body::{ConsumeFromWhere, MessageModel};
+use raftmq_remoting::body::MessageModel;
 
-use super::deployments::{Puller, change, lag, pop_with};
+use super::deployments::{Puller, change, lag, pop_with, start_with_old_topic};
 use super::lanes::start_lane_set;
 use super::*;
 
@@ -92,15 +92,11 @@ async fn require_bypassed_refund_for_base(f: &Fixture) {
     assert_eq!(undecided(f), 1);
 }
 
-/// Lets a consumer subscribe to T from its first message, and requires that its consumer group goes back there.
-async fn require_rewind(f: &Fixture, group: &str) {
+/// Lets a consumer that starts at the first message read T, and requires that its consumer group goes back there.
+async fn require_rewind(f: &Fixture, group: &'static str) {
     assert!(f.state.offsets.get(group, "T", 0) > Some(0));
-    let data = ConsumerData {
-        consume_from_where: ConsumeFromWhere::FirstOffset,
-        ..consumer(group, &[("T", "*", 1)])
-    };
-    let mut adopter = f.client().await;
-    adopter.call_ok(heartbeat("adopter", data)).await;
+    let mut adopter = Puller::from_first(f, group, "adopter").await;
+    adopter.pull("T", 4, 0).await;
     f.wait_until(|f| f.state.offsets.get(group, "T", 0) == Some(0)).await;
 }
 
@@ -388,6 +384,9 @@ async fn base_group_that_starts_at_the_first_message_gets_the_history_of_a_topic
     let mut idle = Puller::push(&f, "G", "idle", &[("T", "paid")]).await;
     idle.pull("%RETRY%G", 0, 2000).await;
     stop(&f, idle).await;
+    let mut failed = Puller::from_first(&f, "G", "failed").await;
+    failed.pull("%RETRY%G", 0, 2000).await;
+    stop(&f, failed).await;
     require_rewind(&f, "G").await;
     assert_eq!(undecided(&f), 0);
     f.stop().await;
@@ -398,8 +397,28 @@ async fn copy_that_starts_at_the_first_message_gets_the_history_of_a_topic_that_
     let (f, _consumers) = start_topic_of_canary().await;
     change(&f, "C", &[]).await.unwrap();
     let broker = &f.broker.context.broker;
-    broker.copy_offsets(broker.check_offset_copy("G", "C").unwrap(), |_| true).await.unwrap();
+    for _ in 0..2 {
+        broker.copy_offsets(broker.check_offset_copy("G", "C").unwrap(), |_| true).await.unwrap();
+    }
     require_rewind(&f, "C").await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_is_unknown_here_is_owed_its_share_of_an_old_topic() {
+    let (f, _) = start_with_old_topic().await;
+    change(&f, "G", &[]).await.unwrap();
+    start_lane(&f, "0%").await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 4));
+    canary.commit("T", 4).await;
+    f.wait_until(|f| !f.state.awaited_readers.of_group("G").is_empty()).await;
+    drop(canary);
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    let f = f.restart().await;
+    let _adopter = Puller::push(&f, "G", "adopter", &[("T", "*")]).await;
+    let popped = f.client().await.pop(PopHeader { init_mode: 1, ..pop_of(32) }).await;
+    assert_eq!(bodies(&popped), ["paid", "refund", "coupon"]);
     f.stop().await;
 }
 
