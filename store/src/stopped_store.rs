@@ -27,7 +27,7 @@ pub struct StoppedStore {
     snapshots: Vec<u64>,
     /// The segment that was read last.
     open_segment: Option<(u64, Arc<dyn DiskFile>)>,
-    _lock: Box<dyn Any + Send + Sync>,
+    _lock: Box<dyn Any + Send>,
 }
 
 impl StoppedStore {

@@ -104,8 +104,9 @@ pub struct Store {
     failures: Arc<Failures>,
     /// A view was found to contradict the log, so the next startup rebuilds all views.
     needs_view_rebuild: Arc<AtomicBool>,
-    /// The lock on the directory. [`Self::close`] releases it once nobody [keeps the store open](Self::keep_open).
-    lock: RwLock<Option<Box<dyn Any + Send + Sync>>>,
+    /// The lock on the directory. [`Self::close`] releases it once nobody [keeps the store open](Self::keep_open). The mutex only
+    /// makes it `Sync`.
+    lock: RwLock<Option<Mutex<Box<dyn Any + Send>>>>,
 }
 
 /// The input for the last part of startup, which finds the next queue offset of every queue; see [`Store::finish_start`].

@@ -261,7 +261,7 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    fn lock(&self, _path: &Path) -> io::Result<Option<Box<dyn Any + Send + Sync>>> {
+    fn lock(&self, _path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {
         Ok(Some(Box::new(())))
     }
 

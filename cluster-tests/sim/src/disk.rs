@@ -888,7 +888,7 @@ impl Disk for HostDisk {
         Some(InodeUsage { free: state.free()?.inodes, all })
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send + Sync>>> {
+    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {
         let mut state = self.state()?;
         if !state.locked.insert(path.to_owned()) {
             return Ok(None);

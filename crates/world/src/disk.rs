@@ -172,7 +172,7 @@ pub trait Disk: Send + Sync + Debug {
 
     /// Takes an exclusive lock on the file at `path`, and creates the file and its directory if they are missing. Returns `None`
     /// if another process has the lock. The lock is released when the returned value is dropped or the process ends.
-    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send + Sync>>>;
+    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>>;
 
     /// Returns the process that has the lock at `path`, if there is one. This creates no file. Simulated disks return `None`.
     fn lock_occupant(&self, _path: &Path) -> Option<Occupant> {

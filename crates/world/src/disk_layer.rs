@@ -88,7 +88,7 @@ impl<T: DiskLayer> Disk for T {
     fn inodes(&self, dir: &Path) -> Option<InodeUsage> {
         DiskLayer::inodes(self, dir)
     }
-    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send + Sync>>> {
+    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {
         self.below().lock(path)
     }
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {

@@ -451,7 +451,7 @@ impl Disk for OsDisk {
         (space.f_files > 0).then_some(InodeUsage { free: space.f_favail, all: space.f_files })
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send + Sync>>> {
+    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {
         if let Some(dir) = path.parent() {
             create_dir_durably(dir)?;
         }

@@ -209,7 +209,7 @@ fn parse_settings<'a>(path: &Path, text: &'a str) -> Result<BTreeMap<&'a str, &'
 }
 
 /// Locks a data directory. The lock is released when the returned value is dropped or the process ends.
-pub(crate) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Any + Send + Sync>, StoreError> {
+pub(crate) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Any + Send>, StoreError> {
     let path = dir.join("lock");
     disk.lock(&path).map_err(StoreError::io("lock", &path))?.ok_or(StoreError::InUse { path })
 }

@@ -159,7 +159,7 @@ impl Store {
             disk,
             failures,
             needs_view_rebuild,
-            lock: RwLock::new(Some(lock)),
+            lock: RwLock::new(Some(Mutex::new(lock))),
         };
         let threads = &*world.threads;
         // The background steps that receive requests from other steps are started first.

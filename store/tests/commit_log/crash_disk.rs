@@ -400,7 +400,7 @@ impl Disk for CrashDisk {
         usage.map_or_else(|| OsDisk.usage(dir), Ok)
     }
 
-    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send + Sync>>> {
+    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Any + Send>>> {
         OsDisk.lock(path)
     }
 
