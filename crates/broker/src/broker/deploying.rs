@@ -125,7 +125,11 @@ impl<C: Connection> Broker<C> {
                  delete the offsets of {base} first"
             )
         } else if state.lanes.lane_set_of(group).is_some_and(|lane_set| {
-            lane_set.base == group && self.delivery_control.is_wanted_by_relatives(&lane_set, group, name)
+            // An ended lane can wait for a base group that never begins the topic.
+            let has_canary = lane_set.sharers().any(|member| member != group);
+            lane_set.base == group
+                && (has_canary || state.offsets.has_begun(group, name))
+                && self.delivery_control.is_wanted_by_relatives(&lane_set, group, name)
         }) {
             format!(
                 "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first, \

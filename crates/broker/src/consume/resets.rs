@@ -32,7 +32,7 @@ use crate::replica::Replica;
 use crate::state::{
     BaseTopic, BypassCommand, Bypasses, DEFERRED_PER_COMMAND_MAX, DEPLOYMENT_FEATURE_LEVEL, Deferred,
     DeferredCommand, FloorCommand, Incident, Mark, OffsetCommand, OffsetCommit, OffsetSet, Offsets, PopQueue,
-    ResetFloors, SubscriptionGroup, Topic,
+    ReaderKey, ResetFloors, SubscriptionGroup, Topic,
 };
 
 /// mqadmin sends "now" as a time, which it reads a second or two before its request. An older time is one that somebody has
@@ -145,13 +145,16 @@ impl OffsetResetter {
         self.reset_lane_set(group, topic, queue_id, target, Movement::Rewind).await
     }
 
-    /// Rewinds a consumer group, but not its lanes, to the first message of a queue.
-    pub(crate) async fn rewind_to_first(
+    /// Rewinds a consumer group, but not its lanes, to the first message of a queue, if its start there is only a guess.
+    pub(crate) async fn rewind_guessed_start(
         &self,
         group: &str,
         topic: &Topic,
         queue_id: u32,
     ) -> Result<(), Error> {
+        if !self.replica.state().deferred.bypasses.is_guessed(group, &topic.name, queue_id) {
+            return Ok(());
+        }
         let queue_id = Some(queue_id.cast_signed());
         self.reset_one_group(group, topic, queue_id, OffsetTarget::Time(0), Movement::Rewind)
             .await
@@ -489,7 +492,8 @@ impl OffsetResetter {
         Box::pin(self.retries.bequeath(&mut leadership, retries, destination, is_selected)).await
     }
 
-    /// Returns the commands that copy the guessed starts of `source`, for the topics that `destination` has not begun by itself.
+    /// Returns the commands that copy the guessed starts of `source`, for the topics that `destination` has not begun by itself. A
+    /// start for which `source` is only awaited becomes a guess too, because its consumers could still choose an earlier one.
     fn copied_guesses(
         &self,
         source: &str,
@@ -498,11 +502,18 @@ impl OffsetResetter {
     ) -> Vec<BypassCommand> {
         let state = self.replica.state();
         let guesses = state.deferred.bypasses.guessed_starts();
-        let of_source = guesses.iter().filter(|(own, _)| own.group == source && is_copied(&own.topic));
-        let copies = of_source.filter_map(|(own, chosen_queues)| {
-            let pair = BaseTopic::new(destination, &own.topic);
-            (guesses.contains_key(&pair) || !state.offsets.has_begun(destination, &own.topic))
-                .then(|| BypassCommand::GuessStart { pair, chosen_queues: chosen_queues.clone() })
+        let guessed = guesses.iter().filter(|(own, _)| own.group == source);
+        let guessed = guessed.map(|(own, chosen_queues)| (own.topic.clone(), chosen_queues.clone()));
+        let is_open = |topic: &String| {
+            let since = state.awaited_readers.since(ReaderKey { group: source, topic, broadcaster: None });
+            since > Some(0) && !state.offsets.has_begun(source, topic)
+        };
+        let awaited = state.awaited_readers.topics_of(source).into_iter().filter(is_open);
+        let of_source = guessed.chain(awaited.map(|topic| (topic, BTreeSet::new())));
+        let copies = of_source.filter(|(topic, _)| is_copied(topic)).filter_map(|(topic, chosen_queues)| {
+            let pair = BaseTopic::new(destination, &topic);
+            (guesses.contains_key(&pair) || !state.offsets.has_begun(destination, &topic))
+                .then_some(BypassCommand::GuessStart { pair, chosen_queues })
         });
         copies.collect()
     }

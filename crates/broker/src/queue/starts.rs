@@ -159,7 +159,7 @@ impl QueueLookup {
         Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
     }
 
-    /// Returns the offset of the first message that an awaited broadcaster is owed in a queue. May block on the disk.
+    /// Returns the offset of the first message that an awaited reader is owed in a queue. May block on the disk.
     pub fn awaited_offset(&self, reader: ReaderKey<'_>, queue_id: u32) -> Option<u64> {
         Some(self.offset_since(reader.topic, queue_id, self.replica.state().awaited_readers.since(reader)?))
     }

@@ -88,6 +88,12 @@ impl Bypasses {
         self.content.read().guessed_starts.clone()
     }
 
+    /// Returns true if a consumer group's start in a queue is a guess that no reset has replaced.
+    pub(crate) fn is_guessed(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+        let guesses = &self.content.read().guessed_starts;
+        guesses.get(&BaseTopic::new(group, topic)).is_some_and(|chosen| !chosen.contains(&queue_id))
+    }
+
     /// A reset chooses the start of a consumer group, whose own consumers then meet the messages from that offset on.
     pub(super) fn note_resets(&self, resets: &[OffsetCommit]) {
         let Content { queues, guessed_starts } = &mut *self.content.write();

@@ -90,6 +90,12 @@ impl LaneSet {
         self.lanes.values().filter_map(of_lane).min()
     }
 
+    /// Returns true if an expression has selected messages before a physical offset.
+    pub(crate) fn has_expression_before(&self, before: u64) -> bool {
+        let mut epochs = self.lanes.values().flatten();
+        epochs.any(|epoch| epoch.from < before && epoch.rule.is_some() && !epoch.has_percentage())
+    }
+
     /// Returns the consumer group that owns a message. Adds the estimated CPU cost to `work`.
     pub(crate) fn owner_of(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
         let mut lanes = self.lanes.iter();

@@ -6,6 +6,7 @@ use raftmq_remoting::header::{AckHeader, PopHeader, PopResponse, RecallHandle, R
 use super::test_cluster::TestCluster;
 use super::*;
 
+mod awaited_bases;
 mod carrying;
 mod children;
 mod deployments;

@@ -1,7 +1,5 @@
 //! Keeps the start of a base group in a topic that a lane has begun before it.
 
-use std::collections::BTreeSet;
-
 use raftmq_raft::Purpose;
 
 use super::parts::DeployTaskParts;
@@ -11,8 +9,11 @@ use crate::consume::owed::is_bound;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::AWAITED_READERS_MAX;
+use crate::queue::reader::QueueReader;
+use crate::replica::Replica;
 use crate::state::{
-    AwaitedReader, AwaitedReaders, BaseTopic, BypassCommand, Bypasses, LaneSet, Named, ReaderKey,
+    AwaitedReader, AwaitedReaders, BaseTopic, BypassCommand, Bypasses, LaneSet, Named, NamedCommand,
+    ReaderKey,
 };
 
 /// Awaits a base group that has no offsets in a topic which its lane reads. The lane skips the base group's share, so the base
@@ -26,40 +27,67 @@ pub(super) async fn await_base_group<C: Connection>(
 ) -> Result<(), Error> {
     let state = parts.replica.state();
     let reader = ReaderKey { group: &lane_set.base, topic, broadcaster: None };
+    let Some(since) = lane_set.start_of(lane) else { return Ok(()) };
+    // The report of another broker group can have entered the base group with a later position.
     let is_missing = || {
         state.groups.has(reader.group)
             && !state.offsets.has_begun(reader.group, topic)
             && !is_bound(parts.replica, reader.group, topic)
-            && state.awaited_readers.find(reader).is_none()
+            && state.awaited_readers.since(reader).is_none_or(|known| known > since)
     };
     let has_room = parts.replica.group().feature_level() >= AwaitedReader::FEATURE_LEVEL
         && state.awaited_readers.count() < AWAITED_READERS_MAX;
-    let Some(since) = lane_set.start_of(lane).filter(|_| has_room && is_missing()) else { return Ok(()) };
+    if !has_room || !is_missing() {
+        return Ok(());
+    }
     // Deletions take this lock too.
     let lock = leadership.lock_commits().await;
     if is_missing() {
         let arrived_ms = Some(parts.replica.group().clock().now_ms());
-        let addition = AwaitedReader { name: reader.name(), since, arrived_ms }.into_addition();
-        lock.write(Entry::command::<AwaitedReaders>(Purpose::Consumption, &addition)?).in_time().await?;
+        let command = NamedCommand::Put(AwaitedReader { name: reader.name(), since, arrived_ms });
+        lock.write(Entry::command::<AwaitedReaders>(Purpose::Consumption, &command)?).in_time().await?;
     }
     Ok(())
 }
 
+/// Returns true if a consumer group is awaited in a queue with a message from before a physical offset.
+pub(super) async fn is_awaited_before<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    group: &str,
+    before: u64,
+) -> Result<bool, Error> {
+    let group = group.to_owned();
+    let read = move |replica: &Replica| {
+        let state = replica.state();
+        for awaited in state.awaited_readers.of_group(&group) {
+            let ReaderKey { topic, broadcaster: None, .. } = awaited.key() else { continue };
+            let queue_ids = 0..state.topics.get(topic).map_or(0, |topic| topic.read_queues);
+            for queue_id in queue_ids.filter(|id| state.offsets.get(&group, topic, *id).is_none()) {
+                let queue = QueueReader::new(replica, topic, queue_id);
+                if queue.offset_from(awaited.since)? < queue.offset_from(before)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    };
+    parts.replica.read(read).await?
+}
+
 /// Ends a guessed start once the base group reads the topic. If it starts at the first message, it is rewound before that, except in
 /// the queues whose start a reset has chosen. A version that only subscribes decides nothing: after its rollback, a canary would get
-/// the rewound messages.
+/// the rewound messages. A consumer that asks for its offsets has been rewound by then.
 pub(super) async fn review_guessed_start<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &Leadership,
     pair: &BaseTopic,
-    chosen_queues: &BTreeSet<u32>,
 ) -> Result<(), Error> {
     let BaseTopic { group, topic } = pair;
     let is_read = parts.reads(group, topic) && Takers::of(parts, group).filters_of(topic).next().is_some();
     let Some(topic) = parts.replica.state().topics.get(topic).filter(|_| is_read) else { return Ok(()) };
     if parts.clients.starts_at_first_message(group, &topic.name) {
-        for queue_id in (0..topic.read_queues).filter(|queue_id| !chosen_queues.contains(queue_id)) {
-            Box::pin(parts.resets.rewind_to_first(group, &topic, queue_id)).await?;
+        for queue_id in 0..topic.read_queues {
+            Box::pin(parts.resets.rewind_guessed_start(group, &topic, queue_id)).await?;
         }
     }
     let command = BypassCommand::ConfirmStart(pair.clone());

@@ -9,7 +9,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
-use super::base_starts::await_base_group;
+use super::base_starts::{await_base_group, is_awaited_before};
 use super::defer_unread::{defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
@@ -24,7 +24,7 @@ use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
 use crate::state::{
     BaseTopic, BypassCommand, Bypasses, ContestedFilter, Departure, Deployments, LaneCommand, LaneSet, Lanes,
-    Mark, NamedCommand, SubscriptionGroup, Topic, UNDECIDED_FEATURE_LEVEL,
+    Mark, NamedCommand, ReaderKey, SubscriptionGroup, Topic, UNDECIDED_FEATURE_LEVEL,
 };
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
@@ -235,7 +235,8 @@ async fn begin_added_topic<C: Connection>(
         .await
 }
 
-/// Gives a member its missing offsets in a topic, at the position where a lane has begun.
+/// Gives a member its missing offsets in a topic, at the position where a lane has begun. A base group that is awaited from an
+/// earlier position, as after an earlier canary, starts there.
 async fn begin_at_lane<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &Leadership,
@@ -245,7 +246,12 @@ async fn begin_at_lane<C: Connection>(
 ) -> Result<(), Error> {
     let lane = lane.to_owned();
     let name = topic.name.clone();
-    let start = move |queues: &QueueLookup, id| queues.lane_start(&lane, &name, id).unwrap_or(0);
+    let base = (member != lane).then(|| member.to_owned());
+    let start = move |queues: &QueueLookup, id| {
+        let reader = base.as_deref().map(|group| ReaderKey { group, topic: &name, broadcaster: None });
+        let awaited = reader.and_then(|reader| queues.awaited_offset(reader, id));
+        queues.lane_start(&lane, &name, id).unwrap_or(0).min(awaited.unwrap_or(u64::MAX))
+    };
     parts.begin_queues(leadership, member, topic, start).await
 }
 
@@ -257,6 +263,10 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     lane_set: &LaneSet,
 ) -> Result<bool, Error> {
     let Some(before) = lane_set.next_to_forget() else { return Ok(false) };
+    // Without the expression, the base group would get the messages of a test environment when it begins the topic.
+    if lane_set.has_expression_before(before) && is_awaited_before(parts, &lane_set.base, before).await? {
+        return Ok(false);
+    }
     for member in lane_set.members().collect::<Vec<_>>() {
         let is_running = lane_set.end_of(member).is_none();
         for topic in if member == lane_set.base {

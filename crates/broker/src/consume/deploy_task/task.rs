@@ -53,9 +53,8 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
                 drains.publish(parts);
-                for (pair, chosen_queues) in parts.replica.state().deferred.bypasses.guessed_starts() {
-                    let outcome =
-                        Box::pin(review_guessed_start(parts, &leadership, &pair, &chosen_queues)).await;
+                for pair in parts.replica.state().deferred.bypasses.guessed_starts().into_keys() {
+                    let outcome = Box::pin(review_guessed_start(parts, &leadership, &pair)).await;
                     finish(&pair.group, outcome.map(|()| false));
                 }
                 for group in settlements.groups(parts.replica) {

@@ -51,6 +51,8 @@ pub(crate) async fn query_consumer_offset(
     let wants_start = header.set_zero_if_not_found != Some(false);
     if wants_start && committed().is_none() {
         context.broker.begin_queried_topic(group, topic).await;
+    } else if wants_start {
+        context.broker.correct_guessed_start(group, topic, header.queue_id.cast_unsigned()).await;
     }
     if let Some(committed) = committed() {
         // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.

@@ -71,6 +71,13 @@ impl Puller {
         all
     }
 
+    /// Asks for the offset at which it continues in a topic.
+    pub(super) async fn offset(&mut self, topic: &str) -> i64 {
+        let fields = [("consumerGroup", self.group), ("topic", topic), ("queueId", "0")];
+        let query = Command::request(request::QUERY_CONSUMER_OFFSET, fields.into_iter().collect());
+        raftmq_remoting::header::OffsetResponse::decode(&self.client.call_ok(query).await).unwrap().offset
+    }
+
     pub(super) async fn commit(&mut self, topic: &str, offset: i64) {
         let offset = offset.to_string();
         let fields =

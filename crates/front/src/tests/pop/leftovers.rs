@@ -4,7 +4,7 @@ use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
 use raftmq_remoting::body::MessageModel;
 
-use super::deployments::{Puller, change, lag, pop_with, start_with_old_topic};
+use super::deployments::{Puller, change, lag, pop_with};
 use super::lanes::start_lane_set;
 use super::*;
 
@@ -405,20 +405,10 @@ async fn copy_that_starts_at_the_first_message_gets_the_history_of_a_topic_that_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn base_group_that_is_unknown_here_is_owed_its_share_of_an_old_topic() {
-    let (f, _) = start_with_old_topic().await;
-    change(&f, "G", &[]).await.unwrap();
-    start_lane(&f, "0%").await;
-    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
-    assert_eq!(canary.pull("T", 1, 0).await, (vec![], 4));
-    canary.commit("T", 4).await;
-    f.wait_until(|f| !f.state.awaited_readers.of_group("G").is_empty()).await;
-    drop(canary);
-    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-    let f = f.restart().await;
-    let _adopter = Puller::push(&f, "G", "adopter", &[("T", "*")]).await;
-    let popped = f.client().await.pop(PopHeader { init_mode: 1, ..pop_of(32) }).await;
-    assert_eq!(bodies(&popped), ["paid", "refund", "coupon"]);
+async fn consumer_that_starts_at_the_first_message_never_learns_a_guessed_start() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    assert_eq!(Puller::push(&f, "G", "from-end", &[("T", "paid")]).await.offset("T").await, 4);
+    assert_eq!(Puller::from_first(&f, "G", "adopter").await.offset("T").await, 0);
     f.stop().await;
 }
 
