@@ -126,10 +126,11 @@ impl<C: Connection> Broker<C> {
             )
         } else if state.lanes.lane_set_of(group).is_some_and(|lane_set| {
             // An ended lane can wait for a base group that never begins the topic.
-            let has_canary = lane_set.sharers().any(|member| member != group);
             lane_set.base == group
-                && (has_canary || state.offsets.has_begun(group, name))
-                && self.delivery_control.is_wanted_by_relatives(&lane_set, group, name)
+                && match state.offsets.has_begun(group, name) {
+                    true => self.delivery_control.is_wanted_by_relatives(&lane_set, group, name),
+                    false => self.delivery_control.is_wanted_by_canary(&lane_set, name),
+                }
         }) {
             format!(
                 "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first, \

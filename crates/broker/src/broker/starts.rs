@@ -75,9 +75,10 @@ impl<C: Connection> Broker<C> {
 
     /// Replaces a guessed start before a consumer that starts at the first message learns its offset, so that it gets the queue in
     /// order. After a failure, the deploy task rewinds it.
-    pub async fn correct_guessed_start(&self, group: &str, topic: &str, queue_id: u32) {
-        let topic = self.replica.state().topics.get(topic);
-        if let Some(topic) = topic.filter(|topic| self.clients.starts_at_first_message(group, &topic.name)) {
+    pub async fn correct_guessed_start(&self, connection: u64, group: &str, topic: &str, queue_id: u32) {
+        if self.clients.member_starts_at_first_message(group, connection, topic)
+            && let Some(topic) = self.replica.state().topics.get(topic)
+        {
             note_failure(group, Box::pin(self.resets().rewind_guessed_start(group, &topic, queue_id)).await);
         }
     }

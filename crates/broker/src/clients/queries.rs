@@ -217,6 +217,14 @@ impl<C: Connection> ClientRegistry<C> {
             .is_some_and(|group| group.subscribers_of(topic).any(|(_, own)| own.starts_at_first))
     }
 
+    /// Like [`Self::starts_at_first_message`], for the member on one connection.
+    pub(crate) fn member_starts_at_first_message(&self, group: &str, connection: u64, topic: &str) -> bool {
+        let tables = self.tables.lock();
+        let member = tables.consumers.get(group).and_then(|group| group.members.get(connection));
+        let own = member.and_then(|member| member.subscriptions.as_ref());
+        own.is_some_and(|own| own.starts_at_first && own.get(topic).is_some())
+    }
+
     /// Returns true if a member of a consumer group reads only by popping.
     pub(crate) fn has_popper(&self, group: &str) -> bool {
         self.tables.lock().consumers.get(group).is_some_and(|group| {

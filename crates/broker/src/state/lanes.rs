@@ -78,6 +78,11 @@ impl LaneSet {
         end_of(self.lanes.get(lane)?)
     }
 
+    /// Returns the lanes that own no message from a physical offset on, because they have ended.
+    pub(crate) fn ended_before(&self, before: u64) -> impl Iterator<Item = &str> {
+        self.lanes().filter(move |lane| self.end_of(lane).is_some_and(|end| end <= before))
+    }
+
     pub(crate) fn rule_count(&self, lane: &str) -> usize {
         self.lanes.get(lane).map_or(0, Vec::len)
     }

@@ -233,6 +233,13 @@ impl DeliveryControl {
             .any(|other_filter| other_filter.is_current() && is_wanting(other_filter))
     }
 
+    /// Returns true if a running lane with a percentage subscribes to a topic.
+    pub(crate) fn is_wanted_by_canary(&self, lane_set: &LaneSet, topic: &str) -> bool {
+        let is_canary = |other: &str| lane_set.sharers().any(|sharer| sharer == other);
+        let filters = self.other_filters(&lane_set.base, topic);
+        filters.iter().any(|filter| filter.is_current() && filter.relative.as_deref().is_some_and(is_canary))
+    }
+
     /// `may_retry` is true if the reader's messages may arrive later as retries.
     fn read_policy_of_topic(
         &self,

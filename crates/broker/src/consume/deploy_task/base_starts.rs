@@ -50,21 +50,44 @@ pub(super) async fn await_base_group<C: Connection>(
     Ok(())
 }
 
-/// Returns true if a consumer group is awaited in a queue with a message from before a physical offset.
-pub(super) async fn is_awaited_before<C: Connection>(
+/// A start in a topic that a consumer group has not taken yet.
+#[derive(Clone)]
+struct OpenStart {
+    group: String,
+    topic: String,
+    physical_offset: u64,
+}
+
+/// Returns true if a lane set may still begin a queue with a message from before a physical offset. Its base group does so where it is
+/// awaited, and a canary whose subscriptions are unknown may subscribe to the topics of the lanes that have ended there.
+pub(super) async fn may_start_before<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
-    group: &str,
+    lane_set: &LaneSet,
     before: u64,
 ) -> Result<bool, Error> {
-    let group = group.to_owned();
+    let mut starts = Vec::new();
+    for awaited in parts.replica.state().awaited_readers.of_group(&lane_set.base) {
+        if let ReaderKey { group, topic, broadcaster: None } = awaited.key() {
+            starts.push(OpenStart {
+                group: group.into(),
+                topic: topic.into(),
+                physical_offset: awaited.since,
+            });
+        }
+    }
+    for canary in lane_set.sharers().filter(|member| !parts.knows_filters_of(member)) {
+        let Some(physical_offset) = lane_set.start_of(canary) else { continue };
+        for topic in lane_set.ended_before(before).flat_map(|lane| parts.topics_of(lane)) {
+            starts.push(OpenStart { group: canary.into(), topic: topic.name.clone(), physical_offset });
+        }
+    }
     let read = move |replica: &Replica| {
         let state = replica.state();
-        for awaited in state.awaited_readers.of_group(&group) {
-            let ReaderKey { topic, broadcaster: None, .. } = awaited.key() else { continue };
+        for OpenStart { group, topic, physical_offset } in &starts {
             let queue_ids = 0..state.topics.get(topic).map_or(0, |topic| topic.read_queues);
-            for queue_id in queue_ids.filter(|id| state.offsets.get(&group, topic, *id).is_none()) {
+            for queue_id in queue_ids.filter(|id| state.offsets.get(group, topic, *id).is_none()) {
                 let queue = QueueReader::new(replica, topic, queue_id);
-                if queue.offset_from(awaited.since)? < queue.offset_from(before)? {
+                if queue.offset_from(*physical_offset)? < queue.offset_from(before)? {
                     return Ok(true);
                 }
             }

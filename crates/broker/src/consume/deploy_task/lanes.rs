@@ -9,7 +9,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
-use super::base_starts::{await_base_group, is_awaited_before};
+use super::base_starts::{await_base_group, may_start_before};
 use super::defer_unread::{defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
@@ -147,13 +147,11 @@ fn topics_of_lane<C: Connection>(parts: &DeployTaskParts<'_, C>, base: &str, lan
 
 /// Returns true if the filters of a member are known, and none of them is for this topic.
 fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, topic: &str) -> bool {
-    let is_known =
-        parts.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty());
     let other_filters = parts.delivery_control.other_filters(member, topic);
     let has_left = |other_filter: &OtherFilter| {
         other_filter.relative.is_some() || matches!(other_filter.presence, Presence::Departed(_))
     };
-    is_known && !parts.reads(member, topic) && other_filters.iter().all(has_left)
+    parts.knows_filters_of(member) && !parts.reads(member, topic) && other_filters.iter().all(has_left)
 }
 
 /// Defers the next messages that running members own in topics to which only other members subscribe. Returns true if more
@@ -263,8 +261,8 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     lane_set: &LaneSet,
 ) -> Result<bool, Error> {
     let Some(before) = lane_set.next_to_forget() else { return Ok(false) };
-    // Without the expression, the base group would get the messages of a test environment when it begins the topic.
-    if lane_set.has_expression_before(before) && is_awaited_before(parts, &lane_set.base, before).await? {
+    // Without the expression, other members would get the messages of a test environment when they begin the topic.
+    if lane_set.has_expression_before(before) && may_start_before(parts, lane_set, before).await? {
         return Ok(false);
     }
     for member in lane_set.members().collect::<Vec<_>>() {
@@ -283,9 +281,7 @@ pub(super) async fn forget_passed_rules<C: Connection>(
             }
         }
     }
-    let forgotten: Vec<_> =
-        lane_set.lanes().filter(|lane| lane_set.end_of(lane).is_some_and(|end| end <= before)).collect();
-    for lane in forgotten {
+    for lane in lane_set.ended_before(before).collect::<Vec<_>>() {
         // Only the rules tell which dead letters are those of this lane.
         let dead_letters = parts.retries.queues_of(lane, &dlq_topic(lane));
         if dead_letters.iter().any(|queue| !parts.retries.unread(queue).is_empty())

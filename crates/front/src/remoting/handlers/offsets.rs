@@ -52,7 +52,7 @@ pub(crate) async fn query_consumer_offset(
     if wants_start && committed().is_none() {
         context.broker.begin_queried_topic(group, topic).await;
     } else if wants_start {
-        context.broker.correct_guessed_start(group, topic, header.queue_id.cast_unsigned()).await;
+        context.broker.correct_guessed_start(connection, group, topic, header.queue_id.cast_unsigned()).await;
     }
     if let Some(committed) = committed() {
         // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.

@@ -407,8 +407,10 @@ async fn copy_that_starts_at_the_first_message_gets_the_history_of_a_topic_that_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_that_starts_at_the_first_message_never_learns_a_guessed_start() {
     let (f, _consumers) = start_topic_of_canary().await;
-    assert_eq!(Puller::push(&f, "G", "from-end", &[("T", "paid")]).await.offset("T").await, 4);
-    assert_eq!(Puller::from_first(&f, "G", "adopter").await.offset("T").await, 0);
+    let mut from_end = Puller::push(&f, "G", "from-end", &[("T", "paid")]).await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(from_end.offset("T").await, 4);
+    assert_eq!(adopter.offset("T").await, 0);
     f.stop().await;
 }
 
