@@ -59,7 +59,7 @@ struct OpenStart {
 }
 
 /// Returns true if a lane set may still begin a queue with a message from before a physical offset. Its base group does so where it is
-/// awaited, and a canary whose subscriptions are unknown may subscribe to the topics of the lanes that have ended there.
+/// awaited, and any running canary may still subscribe to the topics of the lanes that have ended there.
 pub(super) async fn may_start_before<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     lane_set: &LaneSet,
@@ -75,7 +75,7 @@ pub(super) async fn may_start_before<C: Connection>(
             });
         }
     }
-    for canary in lane_set.sharers().filter(|member| !parts.knows_filters_of(member)) {
+    for canary in lane_set.sharers() {
         let Some(physical_offset) = lane_set.start_of(canary) else { continue };
         for topic in lane_set.ended_before(before).flat_map(|lane| parts.topics_of(lane)) {
             starts.push(OpenStart { group: canary.into(), topic: topic.name.clone(), physical_offset });

@@ -147,11 +147,13 @@ fn topics_of_lane<C: Connection>(parts: &DeployTaskParts<'_, C>, base: &str, lan
 
 /// Returns true if the filters of a member are known, and none of them is for this topic.
 fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, topic: &str) -> bool {
+    let is_known =
+        parts.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty());
     let other_filters = parts.delivery_control.other_filters(member, topic);
     let has_left = |other_filter: &OtherFilter| {
         other_filter.relative.is_some() || matches!(other_filter.presence, Presence::Departed(_))
     };
-    parts.knows_filters_of(member) && !parts.reads(member, topic) && other_filters.iter().all(has_left)
+    is_known && !parts.reads(member, topic) && other_filters.iter().all(has_left)
 }
 
 /// Defers the next messages that running members own in topics to which only other members subscribe. Returns true if more

@@ -52,10 +52,6 @@ impl<C: Connection> DeployTaskParts<'_, C> {
         names.iter().filter_map(|name| self.replica.state().topics.get(name)).collect()
     }
 
-    pub(super) fn knows_filters_of(&self, group: &str) -> bool {
-        self.replica.state().deployments.get(group).is_some_and(|known| !known.filters.is_empty())
-    }
-
     /// Returns true if a consumer group pulls or pops a topic now.
     pub(super) fn reads(&self, group: &str, topic: &str) -> bool {
         [Protocol::Pull, Protocol::Pop]

@@ -142,6 +142,19 @@ async fn ended_test_lane_keeps_its_messages_from_a_canary_that_starts_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ended_test_lane_keeps_its_messages_from_a_canary_that_adds_the_topic_later() {
+    let f = start_lanes(&[("A", "TAGS = 'refund'"), ("L", "100%")]).await;
+    let first_version = Puller::push(&f, "L", "first", &[("U", "*")]).await;
+    f.wait_until(|f| f.state.deployments.get("L").is_some()).await;
+    consume_refund(&f).await;
+    end_lane_a(&f).await;
+    drop(first_version);
+    let mut canary = Puller::push(&f, "L", "second", &[("T", "*"), ("U", "*")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_can_still_start_at_the_first_message() {
     let (f, mut producer) = start_with_old_topic().await;
     producer.store(&["history"]).await;
