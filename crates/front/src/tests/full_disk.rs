@@ -143,6 +143,8 @@ async fn sends_are_refused_while_earlier_ones_wait_for_disk() {
     disk.0.store(false, Ordering::Relaxed);
     assert_eq!(first.read_answer().await.code, response::SUCCESS);
     second.call_ok(send_without_key("after")).await;
+    // A send is answered before it is dispatched, so this pull waits for the last message.
+    second.call_ok(pull("T", 2, 5000, "*")).await;
     let answer = second.call_ok(pull("T", 1, 5000, "*")).await;
     assert_eq!(message_bodies(&answer.body), [b"waits".to_vec(), b"after".to_vec()]);
     broker.shutdown().await;

@@ -92,6 +92,7 @@ async fn network_thread_does_not_wait_for_disk() {
     for number in 0..50 {
         client.call_ok(send("T", vec![number; 30_000])).await;
     }
+    while !broker.context.replica.wait_until_visible().await {}
     disk.0.lock().clear();
     for hold_ms in [0, 5000] {
         let found = client.call_ok(pull("T", 0, hold_ms, "*")).await;

@@ -26,6 +26,7 @@ async fn fill_queue(f: &Fixture) -> Client {
     for body in ["poison", "second", "third"] {
         operator.call_ok(send("T", body)).await;
     }
+    while !f.broker.context.replica.wait_until_visible().await {}
     operator
 }
 
