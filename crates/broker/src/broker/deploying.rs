@@ -125,12 +125,7 @@ impl<C: Connection> Broker<C> {
                  delete the offsets of {base} first"
             )
         } else if state.lanes.lane_set_of(group).is_some_and(|lane_set| {
-            // An ended lane can wait for a base group that never begins the topic.
-            lane_set.base == group
-                && match state.offsets.has_begun(group, name) {
-                    true => self.delivery_control.is_wanted_by_relatives(&lane_set, group, name),
-                    false => self.delivery_control.is_wanted_by_canary(&lane_set, name),
-                }
+            lane_set.base == group && self.delivery_control.is_wanted_by_relatives(&lane_set, group, name)
         }) {
             format!(
                 "cannot delete the offsets, because a lane of {group} subscribes to {name}: end that lane first, \

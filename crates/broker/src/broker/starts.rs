@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::Broker;
-use crate::clients::{Connection, SubscriptionLookup};
+use crate::clients::{Connection, ConsumeFromWhere, SubscriptionLookup};
 use crate::consume::broadcasters::write_in_parts;
 use crate::consume::owed::is_bound;
 use crate::error::Error;
@@ -76,11 +76,41 @@ impl<C: Connection> Broker<C> {
     /// Replaces a guessed start before a consumer that starts at the first message learns its offset, so that it gets the queue in
     /// order. After a failure, the deploy task rewinds it.
     pub async fn correct_guessed_start(&self, connection: u64, group: &str, topic: &str, queue_id: u32) {
-        if self.clients.member_starts_at_first_message(group, connection, topic)
+        if self.start_instead_of_guess(connection, group, topic, queue_id)
+            == Some(ConsumeFromWhere::FirstOffset)
             && let Some(topic) = self.replica.state().topics.get(topic)
         {
-            note_failure(group, Box::pin(self.resets().rewind_guessed_start(group, &topic, queue_id)).await);
+            let rewind = self.resets.rewind_guessed_start(group, &topic, Some(queue_id.cast_signed()), 0);
+            note_failure(group, Box::pin(rewind).await);
         }
+    }
+
+    /// Returns true if a consumer starts at a time, and its offset in a queue is only a guess. Such a consumer tells its time only
+    /// if it is given no offset.
+    pub fn needs_start_time(&self, connection: u64, group: &str, topic: &str, queue_id: u32) -> bool {
+        self.start_instead_of_guess(connection, group, topic, queue_id) == Some(ConsumeFromWhere::Timestamp)
+    }
+
+    /// Replaces a guessed start with a consumer's time, if that is earlier. It does so in all queues, because other consumers
+    /// may hold some until the guess has ended.
+    ///
+    /// # Errors
+    /// This member is not the leader, a queue cannot be read, or the change is not stored.
+    pub async fn start_at_time(&self, group: &str, topic: &str, time_ms: i64) -> Result<(), Error> {
+        let Some(topic) = self.replica.state().topics.get(topic) else { return Ok(()) };
+        Box::pin(self.resets.rewind_guessed_start(group, &topic, None, time_ms)).await
+    }
+
+    /// Returns the start that a consumer has declared, if its consumer group's start in a queue is only a guess.
+    fn start_instead_of_guess(
+        &self,
+        connection: u64,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+    ) -> Option<ConsumeFromWhere> {
+        let is_guessed = self.replica.state().deferred.bypasses.is_guessed(group, topic, queue_id);
+        is_guessed.then(|| self.clients.start_of_member(group, connection, topic))?
     }
 
     /// Awaits the former readers of recreated topics, so that their lag counts while they are stopped.

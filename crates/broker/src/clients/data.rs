@@ -139,10 +139,6 @@ impl ConsumeSettings {
     pub(super) fn surely_starts_at_end(self) -> bool {
         self.from_where.is_queue_end() && self.kind != ConsumeType::Actively
     }
-
-    pub(super) fn surely_starts_at_first(self) -> bool {
-        self.from_where == ConsumeFromWhere::FirstOffset
-    }
 }
 
 /// A consumer's subscription to one topic.

@@ -84,12 +84,11 @@ impl<C: Connection> ConsumerGroup<C> {
             None => Arc::new(Subscriptions::compile(data.consume_settings.model, &declared, fingerprint)),
         };
         let starts_at_end = data.consume_settings.surely_starts_at_end();
-        let starts_at_first = data.consume_settings.surely_starts_at_first();
         MemberSubscriptions {
             shared,
             versions: versions.into_values().collect(),
             starts_at_end,
-            starts_at_first,
+            from_where: data.consume_settings.from_where,
         }
     }
 

@@ -9,7 +9,8 @@ use raftmq_world::hash::hash_of;
 
 use super::SubscriptionLookup;
 use super::data::{
-    Client, Connection, ConsumeSettings, ConsumeType, ConsumerData, Membership, MessageModel, Subscription,
+    Client, Connection, ConsumeFromWhere, ConsumeSettings, ConsumeType, ConsumerData, Membership,
+    MessageModel, Subscription,
 };
 use super::listing::Position;
 use super::members::{Member, Members, accepting_broker};
@@ -211,18 +212,23 @@ impl<C: Connection> ClientRegistry<C> {
     /// Returns true if a subscriber of a topic in a consumer group starts at the first message.
     pub(crate) fn starts_at_first_message(&self, group: &str, topic: &str) -> bool {
         let tables = self.tables.lock();
-        tables
-            .consumers
-            .get(group)
-            .is_some_and(|group| group.subscribers_of(topic).any(|(_, own)| own.starts_at_first))
+        tables.consumers.get(group).is_some_and(|group| {
+            group.subscribers_of(topic).any(|(_, own)| own.from_where == ConsumeFromWhere::FirstOffset)
+        })
     }
 
-    /// Like [`Self::starts_at_first_message`], for the member on one connection.
-    pub(crate) fn member_starts_at_first_message(&self, group: &str, connection: u64, topic: &str) -> bool {
+    /// Returns the start that the member on one connection has declared, if it shares a topic with its consumer group.
+    pub(crate) fn start_of_member(
+        &self,
+        group: &str,
+        connection: u64,
+        topic: &str,
+    ) -> Option<ConsumeFromWhere> {
         let tables = self.tables.lock();
         let member = tables.consumers.get(group).and_then(|group| group.members.get(connection));
         let own = member.and_then(|member| member.subscriptions.as_ref());
-        own.is_some_and(|own| own.starts_at_first && own.get(topic).is_some())
+        own.filter(|own| own.shared.model == MessageModel::Clustering && own.get(topic).is_some())
+            .map(|own| own.from_where)
     }
 
     /// Returns true if a member of a consumer group reads only by popping.

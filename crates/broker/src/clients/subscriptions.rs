@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use raftmq_world::hash::hash_of;
 
-use super::data::{MessageModel, Subscription};
+use super::data::{ConsumeFromWhere, MessageModel, Subscription};
 use crate::error::FilterError;
 use crate::limits::SQL_OPERATIONS_PER_GROUP_MAX;
 use crate::queue::filter::{Filter, SUB_ALL, is_tag_type, split_tags};
@@ -120,7 +120,7 @@ pub(crate) struct MemberSubscriptions {
     pub(super) versions: Arc<[i64]>,
     /// See [`ConsumeSettings::surely_starts_at_end`](super::data::ConsumeSettings::surely_starts_at_end).
     pub(super) starts_at_end: bool,
-    pub(super) starts_at_first: bool,
+    pub(super) from_where: ConsumeFromWhere,
 }
 
 impl MemberSubscriptions {

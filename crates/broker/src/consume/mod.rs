@@ -22,6 +22,7 @@
 pub(crate) mod broadcasters;
 pub mod deploy;
 pub(crate) mod deploy_task;
+pub(crate) mod fences;
 pub(crate) mod filter_cache;
 pub(crate) mod filter_history;
 pub(crate) mod former_starts;

@@ -13,6 +13,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
+use crate::consume::fences::lift_fences;
 use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
@@ -76,6 +77,8 @@ enum Movement {
     /// Nothing is skipped. A queue that is behind the target is reset to its own offset, because a running consumer may be
     /// further than the broker knows, as after a recovery.
     Rewind,
+    /// Like `Rewind`, in only those queues where the start is a guess. It is a consumer's own start, and so no replay.
+    FromGuess,
 }
 
 /// The effect of a reset on one queue.
@@ -145,18 +148,15 @@ impl OffsetResetter {
         self.reset_lane_set(group, topic, queue_id, target, Movement::Rewind).await
     }
 
-    /// Rewinds a consumer group, but not its lanes, to the first message of a queue, if its start there is only a guess.
+    /// Rewinds a consumer group, but not its lanes, to a time in one queue or in all, wherever its start is only a guess.
     pub(crate) async fn rewind_guessed_start(
         &self,
         group: &str,
         topic: &Topic,
-        queue_id: u32,
+        queue_id: Option<i32>,
+        time_ms: i64,
     ) -> Result<(), Error> {
-        if !self.replica.state().deferred.bypasses.is_guessed(group, &topic.name, queue_id) {
-            return Ok(());
-        }
-        let queue_id = Some(queue_id.cast_signed());
-        self.reset_one_group(group, topic, queue_id, OffsetTarget::Time(0), Movement::Rewind)
+        self.reset_one_group(group, topic, queue_id, OffsetTarget::Time(time_ms), Movement::FromGuess)
             .await
             .map(|_| ())
     }
@@ -239,9 +239,14 @@ impl OffsetResetter {
         let mut targets = Vec::new();
         let mut new_offsets = Vec::new();
         let mut retried = Vec::new();
+        let state = self.replica.state();
+        let is_from_guess = movement == Movement::FromGuess;
         for queue_id in queues {
+            if is_from_guess && !state.deferred.bypasses.is_guessed(group, &topic.name, queue_id) {
+                continue;
+            }
             let queue = PopQueue::new(group, &topic.name, queue_id);
-            let planned = self.plan_move(&queue, target, movement == Movement::Rewind)?;
+            let planned = self.plan_move(&queue, target, is_from_guess || movement == Movement::Rewind)?;
             let mut offset = planned.offset;
             let start = || self.queues.start_of_subscriber(group, &topic.name, queue_id);
             let committed = self.offsets.get(group, &topic.name, queue_id).or_else(start);
@@ -263,6 +268,10 @@ impl OffsetResetter {
         }
         if !matches!(target, OffsetTarget::End) {
             Box::pin(self.rewinds.raise_barriers(&self.replica, &lock, &targets, target.time_ms())).await?;
+        }
+        // A replay repeats all the messages that it announces.
+        if !is_from_guess && !resets.is_empty() && !self.skips_retries(topic, target) {
+            lift_fences(&lock, state.fences.in_topic(group, &topic.name)).await?;
         }
         self.reset_offsets(&lock, group, resets).await?;
         if may_skip && self.skips_retries(topic, target) {
@@ -478,6 +487,9 @@ impl OffsetResetter {
             self.reset_offsets(&leadership, lane, own).await?;
         }
         let topics = BTreeSet::from_iter(resets.iter().map(|reset| reset.topic.clone()));
+        for topic in topics.iter().filter(|_| source != destination) {
+            lift_fences(&leadership, state.fences.in_topic(destination, topic)).await?;
+        }
         self.reset_offsets(&leadership, destination, resets).await?;
         for topic in topics {
             self.replica.record_event(Incident::Reset { group: destination.to_owned(), topic });
@@ -501,9 +513,10 @@ impl OffsetResetter {
         is_copied: impl Fn(&str) -> bool,
     ) -> Vec<BypassCommand> {
         let state = self.replica.state();
-        let guesses = state.deferred.bypasses.guessed_starts();
-        let guessed = guesses.iter().filter(|(own, _)| own.group == source);
-        let guessed = guessed.map(|(own, chosen_queues)| (own.topic.clone(), chosen_queues.clone()));
+        let bypasses = &state.deferred.bypasses;
+        let guessed = bypasses.guessed_starts().into_iter().filter(|own| own.group == source);
+        let guessed =
+            guessed.filter_map(|own| bypasses.chosen_queues(&own).map(|chosen| (own.topic, chosen)));
         let is_open = |topic: &String| {
             let since = state.awaited_readers.since(ReaderKey { group: source, topic, broadcaster: None });
             since > Some(0) && !state.offsets.has_begun(source, topic)
@@ -512,7 +525,7 @@ impl OffsetResetter {
         let of_source = guessed.chain(awaited.map(|topic| (topic, BTreeSet::new())));
         let copies = of_source.filter(|(topic, _)| is_copied(topic)).filter_map(|(topic, chosen_queues)| {
             let pair = BaseTopic::new(destination, &topic);
-            (guesses.contains_key(&pair) || !state.offsets.has_begun(destination, &topic))
+            (bypasses.has_guess(destination, &topic) || !state.offsets.has_begun(destination, &topic))
                 .then_some(BypassCommand::GuessStart { pair, chosen_queues })
         });
         copies.collect()

@@ -11,8 +11,8 @@ use raftmq_raft::CHANGE_BYTES_MAX;
 use crate::clients::{ClientCounts, ClientRegistry, Connection};
 use crate::leader::{LeaderTask, Leadership};
 use crate::limits::{
-    AWAITED_READERS_MAX, BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, IN_FLIGHT_MESSAGES_MAX,
-    LEVEL_RECALLS_MAX, Limits, RECALLS_MAX, REGISTRATION_BYTES_MAX, TableLimits,
+    AWAITED_READERS_MAX, BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, FENCES_MAX,
+    IN_FLIGHT_MESSAGES_MAX, LEVEL_RECALLS_MAX, Limits, RECALLS_MAX, REGISTRATION_BYTES_MAX, TableLimits,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::transactions::HalfMessageLimit;
@@ -197,6 +197,13 @@ fn measure(
             count: state.awaited_readers.count(),
             limit: Some(AWAITED_READERS_MAX),
             remedy: "delete unused consumer groups",
+        },
+        TableUsage {
+            label: "fences",
+            what: "expressions of ended lanes in topics that their base groups have not read",
+            count: state.fences.count(),
+            limit: Some(FENCES_MAX),
+            remedy: "delete the topics that only ended lanes have read, or shorten their retention",
         },
         TableUsage {
             label: "locks",

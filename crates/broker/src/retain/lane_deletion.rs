@@ -63,8 +63,7 @@ pub(super) async fn check_deletion(
     if state.groups.has(base) && lane_set.is_some() {
         return Err(Error::ChangeRejected(format!(
             "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
-             messages from before this lane's end: try again when they have caught up. For a topic that they \
-             will not read, run `raftmq offset delete` for {base} and then for the ended lanes"
+             messages from before this lane's end: try again when they have caught up"
         )));
     }
     Ok(())

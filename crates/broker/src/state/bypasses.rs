@@ -84,8 +84,18 @@ impl Bypasses {
         self.content.read().queues.has_topic(group, topic)
     }
 
-    pub(crate) fn guessed_starts(&self) -> GuessedStarts {
-        self.content.read().guessed_starts.clone()
+    /// Returns the topics in which the start of a consumer group is a guess.
+    pub(crate) fn guessed_starts(&self) -> Vec<BaseTopic> {
+        self.content.read().guessed_starts.keys().cloned().collect()
+    }
+
+    /// Returns the queues of a guessed start in which a reset has chosen the start since, or `None` if there is no guess.
+    pub(crate) fn chosen_queues(&self, pair: &BaseTopic) -> Option<BTreeSet<u32>> {
+        self.content.read().guessed_starts.get(pair).cloned()
+    }
+
+    pub(crate) fn has_guess(&self, group: &str, topic: &str) -> bool {
+        self.content.read().guessed_starts.contains_key(&BaseTopic::new(group, topic))
     }
 
     /// Returns true if a consumer group's start in a queue is a guess that no reset has replaced.

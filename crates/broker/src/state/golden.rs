@@ -436,6 +436,9 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("past barrier added", change::<PastBarriers>(NamedCommand::Add { value: sample_past(), max: 9 })),
         ("past barrier deleted", change::<PastBarriers>(NamedCommand::Delete { name: "t 1".into() })),
         ("past barrier put", change::<PastBarriers>(NamedCommand::Put(sample_past()))),
+        ("fence added", change::<Fences>(NamedCommand::Add { value: sample_fence(), max: 9 })),
+        ("fence deleted", change::<Fences>(NamedCommand::Delete { name: "g t l 4".into() })),
+        ("fence put", change::<Fences>(NamedCommand::Put(sample_fence()))),
         (
             "level recall added",
             change::<LevelRecalls>(NamedCommand::Add { value: LevelRecall::new(3, 7), max: 9 }),
@@ -628,6 +631,10 @@ const TERMS: LeaseTerms = LeaseTerms {
     attempt_id: Some(6),
 };
 
+fn sample_fence() -> Fence {
+    Fence::new("g", "t", "l", 4..9, "a = 1")
+}
+
 fn pop_queue() -> PopQueue {
     PopQueue { group: "p".into(), topic: "t".into(), queue_id: 3 }
 }
@@ -691,7 +698,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        33,
+        34,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

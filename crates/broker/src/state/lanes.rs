@@ -14,6 +14,7 @@ use raftmq_world::hash::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
+use super::fences::Fence;
 use super::lane_rule::LaneRule;
 
 /// A lane keeps this many rules although its lane set has passed their messages, so that a reset finds the same owners.
@@ -95,10 +96,17 @@ impl LaneSet {
         self.lanes.values().filter_map(of_lane).min()
     }
 
-    /// Returns true if an expression has selected messages before a physical offset.
-    pub(crate) fn has_expression_before(&self, before: u64) -> bool {
-        let mut epochs = self.lanes.values().flatten();
-        epochs.any(|epoch| epoch.from < before && epoch.rule.is_some() && !epoch.has_percentage())
+    /// Returns a fence for each expression that [`LaneCommand::Forget`] would remove, in each topic of its lane.
+    pub(crate) fn fences_before(&self, before: u64, topics_of: impl Fn(&str) -> Vec<String>) -> Vec<Fence> {
+        let mut fences = Vec::new();
+        for (lane, epochs) in &self.lanes {
+            for (epoch, next) in epochs.iter().zip(&epochs[1..]).take(forgotten_count(epochs, before)) {
+                let Some(text) = epoch.text.as_ref().filter(|_| !epoch.has_percentage()) else { continue };
+                let fence = |topic: String| Fence::new(&self.base, &topic, lane, epoch.from..next.from, text);
+                fences.extend(topics_of(lane).into_iter().map(fence));
+            }
+        }
+        fences
     }
 
     /// Returns the consumer group that owns a message. Adds the estimated CPU cost to `work`.

@@ -45,6 +45,7 @@
 //! | [`BroadcastPlaces`] | 39 | the offsets of broadcasting consumers that can forget them |
 //! | [`PastBarriers`] | 40 | the barriers of finished changes, for consumer groups that are rewound |
 //! | `Bypasses` | 42 | the offsets that base groups were given in topics that only their lanes read |
+//! | `Fences` | 43 | the expressions of forgotten lanes, in topics that their lane sets have yet to read |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -71,6 +72,7 @@ mod deployments;
 mod events;
 mod expiry_offsets;
 mod extractors;
+mod fences;
 #[cfg(test)]
 mod golden;
 mod group_queue;
@@ -147,6 +149,7 @@ pub use events::{EventList, Events, HISTORY_FEATURE_LEVEL, Incident};
 pub(crate) use events::{Runs, push_event};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub(crate) use extractors::{child_flags, may_enter_children};
+pub(crate) use fences::{Fence, Fences};
 pub use group_queue::PopQueue;
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
@@ -243,6 +246,7 @@ pub struct State {
     pub(crate) reset_floors: Arc<ResetFloors>,
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
+    pub(crate) fences: Arc<Fences>,
     pub broadcasters: Arc<Broadcasters>,
     pub broadcast_places: Arc<BroadcastPlaces>,
     pub awaited_readers: Arc<AwaitedReaders>,
@@ -276,6 +280,7 @@ impl Default for State {
             reset_floors: Arc::default(),
             deployments: Arc::default(),
             lanes: Arc::default(),
+            fences: Arc::default(),
             broadcasters: Arc::default(),
             broadcast_places: Arc::default(),
             awaited_readers: Arc::default(),
@@ -385,6 +390,7 @@ impl State {
             .with(self.past_barriers.clone())
             .with(self.deferred.undecided.clone())
             .with(self.deferred.bypasses.clone())
+            .with(self.fences.clone())
     }
 }
 

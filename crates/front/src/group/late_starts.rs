@@ -81,6 +81,8 @@ struct WaitingStart {
 pub(crate) struct LateStarts {
     /// The connections that have asked for an offset. An entry is `None` if there is no start to take.
     offers: Mutex<RecentMap<u64, Option<LateStart>, STARTS_MAX>>,
+    /// The consumer group that was given no offset, so that its consumer would ask for its time next.
+    time_questions: Mutex<RecentMap<u64, Option<String>, STARTS_MAX>>,
     /// The ends of queues that clients were told.
     ends: Mutex<RecentMap<u64, (), STARTS_MAX>>,
     seeks: Mutex<RecentMap<u64, Option<Seeks>, STARTS_MAX>>,
@@ -116,6 +118,19 @@ impl LateStarts {
         let start = offers.get(&key)?.clone()?;
         offers.insert(key, None);
         Some(start)
+    }
+
+    pub(crate) fn expect_time(&self, starter: Starter<'_>, group: &str) {
+        self.time_questions.lock().insert(hash_of(starter), Some(group.to_owned()));
+    }
+
+    /// Returns the consumer group whose start a search for a time chooses.
+    pub(crate) fn take_time_question(&self, starter: Starter<'_>) -> Option<String> {
+        let key = hash_of(starter);
+        let mut questions = self.time_questions.lock();
+        let group = questions.get(&key)?.clone()?;
+        questions.insert(key, None);
+        Some(group)
     }
 
     /// Returns true if the client has had its offer, and so means the end if it pulls there.

@@ -10,6 +10,7 @@ mod awaited_bases;
 mod carrying;
 mod children;
 mod deployments;
+mod fences;
 mod full_disk;
 mod lanes;
 mod leftovers;

@@ -91,7 +91,12 @@ impl DeliveryControl {
         !kind.holds_retries_of(group, topic)
             && self.subscriptions.is_unanimous(group)
             && !self.has_recorded_filters(group)
-            && !self.has_lane_set(group)
+            && !self.has_lane_rules(group, topic)
+    }
+
+    /// Returns true if lanes own messages of a topic, or have owned some that a consumer group has yet to pass.
+    fn has_lane_rules(&self, group: &str, topic: &str) -> bool {
+        self.has_lane_set(group) || !self.replica.state().fences.in_topic(group, topic).is_empty()
     }
 
     fn has_lane_set(&self, group: &str) -> bool {
@@ -107,7 +112,10 @@ impl DeliveryControl {
     pub(crate) fn read_policy_of_pull(&self, reading: Reading<'_>, audience: &Audience) -> ReadPolicy {
         let name = &reading.group.name;
         if audience.is_broadcasting() {
-            return ReadPolicy { ignores_lanes: self.has_lane_set(name), ..ReadPolicy::default() };
+            return ReadPolicy {
+                ignores_lanes: self.has_lane_rules(name, reading.topic),
+                ..ReadPolicy::default()
+            };
         }
         let own = audience.own.as_ref().map(|own| &own.shared);
         if reading.kind.holds_retries_of(name, reading.topic) {
@@ -231,13 +239,6 @@ impl DeliveryControl {
         self.other_filters(member, topic)
             .iter()
             .any(|other_filter| other_filter.is_current() && is_wanting(other_filter))
-    }
-
-    /// Returns true if a running lane with a percentage subscribes to a topic.
-    pub(crate) fn is_wanted_by_canary(&self, lane_set: &LaneSet, topic: &str) -> bool {
-        let is_canary = |other: &str| lane_set.sharers().any(|sharer| sharer == other);
-        let filters = self.other_filters(&lane_set.base, topic);
-        filters.iter().any(|filter| filter.is_current() && filter.relative.as_deref().is_some_and(is_canary))
     }
 
     /// `may_retry` is true if the reader's messages may arrive later as retries.

@@ -12,7 +12,7 @@ use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
-use crate::state::{LaneSet, State};
+use crate::state::{Fence, LaneSet, State};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,19 +154,23 @@ pub(crate) struct MessageClassifier<'a> {
     pub(crate) read_policy: &'a ReadPolicy,
     /// Set if the reader's consumer group shares the queue with lanes or with a base group.
     pub(crate) lane_set: Option<&'a LaneSet>,
+    pub(crate) fences: &'a [Arc<Fence>],
 }
 
 impl MessageClassifier<'_> {
     pub(crate) fn takes_all(&self) -> bool {
-        matches!(self.filter, Filter::All) && self.read_policy.retries.is_none() && self.lane_set.is_none()
+        matches!(self.filter, Filter::All) && self.takes_all_matches()
+    }
+
+    /// Returns true if the reader takes every message that its filter matches.
+    fn takes_all_matches(&self) -> bool {
+        self.read_policy.retries.is_none() && self.lane_set.is_none() && self.fences.is_empty()
     }
 
     /// Returns the verdict that the tags code in a ConsumeQueue unit allows; `None` if the record has to be read.
     pub(crate) fn verdict_by_code(&self, code: i64) -> Option<Verdict> {
         match self.filter.match_tags_code(code) {
-            TagsCodeMatch::Yes if self.lane_set.is_none() && self.read_policy.retries.is_none() => {
-                Some(Verdict::Take)
-            }
+            TagsCodeMatch::Yes if self.takes_all_matches() => Some(Verdict::Take),
             TagsCodeMatch::No
                 if self.read_policy.other_filters.as_ref().is_none_or(|others| others.exclude(code)) =>
             {
@@ -180,7 +184,9 @@ impl MessageClassifier<'_> {
     pub(crate) fn verdict(&self, bytes: &[u8], work: &mut usize) -> Verdict {
         *work += RECORD_PARSE_COST;
         let Ok(record) = RecordView::parse(bytes) else { return Verdict::Pass };
-        if self.lane_set.is_some_and(|lane_set| lane_set.owner_of(&record, work) != self.group) {
+        if self.lane_set.is_some_and(|lane_set| lane_set.owner_of(&record, work) != self.group)
+            || self.fences.iter().any(|fence| fence.keeps_from(self.group, &record, work))
+        {
             return Verdict::Pass;
         }
         if !self.filter.matches_record(&record, work) {

@@ -9,8 +9,6 @@ use crate::consume::owed::is_bound;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::AWAITED_READERS_MAX;
-use crate::queue::reader::QueueReader;
-use crate::replica::Replica;
 use crate::state::{
     AwaitedReader, AwaitedReaders, BaseTopic, BypassCommand, Bypasses, LaneSet, Named, NamedCommand,
     ReaderKey,
@@ -50,53 +48,6 @@ pub(super) async fn await_base_group<C: Connection>(
     Ok(())
 }
 
-/// A start in a topic that a consumer group has not taken yet.
-#[derive(Clone)]
-struct OpenStart {
-    group: String,
-    topic: String,
-    physical_offset: u64,
-}
-
-/// Returns true if a lane set may still begin a queue with a message from before a physical offset. Its base group does so where it is
-/// awaited, and any running canary may still subscribe to the topics of the lanes that have ended there.
-pub(super) async fn may_start_before<C: Connection>(
-    parts: &DeployTaskParts<'_, C>,
-    lane_set: &LaneSet,
-    before: u64,
-) -> Result<bool, Error> {
-    let mut starts = Vec::new();
-    for awaited in parts.replica.state().awaited_readers.of_group(&lane_set.base) {
-        if let ReaderKey { group, topic, broadcaster: None } = awaited.key() {
-            starts.push(OpenStart {
-                group: group.into(),
-                topic: topic.into(),
-                physical_offset: awaited.since,
-            });
-        }
-    }
-    for canary in lane_set.sharers() {
-        let Some(physical_offset) = lane_set.start_of(canary) else { continue };
-        for topic in lane_set.ended_before(before).flat_map(|lane| parts.topics_of(lane)) {
-            starts.push(OpenStart { group: canary.into(), topic: topic.name.clone(), physical_offset });
-        }
-    }
-    let read = move |replica: &Replica| {
-        let state = replica.state();
-        for OpenStart { group, topic, physical_offset } in &starts {
-            let queue_ids = 0..state.topics.get(topic).map_or(0, |topic| topic.read_queues);
-            for queue_id in queue_ids.filter(|id| state.offsets.get(group, topic, *id).is_none()) {
-                let queue = QueueReader::new(replica, topic, queue_id);
-                if queue.offset_from(*physical_offset)? < queue.offset_from(before)? {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(false)
-    };
-    parts.replica.read(read).await?
-}
-
 /// Ends a guessed start once the base group reads the topic. If it starts at the first message, it is rewound before that, except in
 /// the queues whose start a reset has chosen. A version that only subscribes decides nothing: after its rollback, a canary would get
 /// the rewound messages. A consumer that asks for its offsets has been rewound by then.
@@ -109,9 +60,7 @@ pub(super) async fn review_guessed_start<C: Connection>(
     let is_read = parts.reads(group, topic) && Takers::of(parts, group).filters_of(topic).next().is_some();
     let Some(topic) = parts.replica.state().topics.get(topic).filter(|_| is_read) else { return Ok(()) };
     if parts.clients.starts_at_first_message(group, &topic.name) {
-        for queue_id in 0..topic.read_queues {
-            Box::pin(parts.resets.rewind_guessed_start(group, &topic, queue_id)).await?;
-        }
+        Box::pin(parts.resets.rewind_guessed_start(group, &topic, None, 0)).await?;
     }
     let command = BypassCommand::ConfirmStart(pair.clone());
     leadership.write(Entry::command::<Bypasses>(Purpose::Consumption, &command)?).in_time().await.map(|_| ())

@@ -1,5 +1,5 @@
-//! The deploy task's work for lanes: it gives them their offsets, ends those that are idle, serves the topics that only
-//! some members of a lane set read, and forgets their old rules.
+//! The deploy task's work for lanes: it gives them their offsets, ends those that are idle, and serves the topics that only
+//! some members of a lane set read.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
-use super::base_starts::{await_base_group, may_start_before};
+use super::base_starts::await_base_group;
 use super::defer_unread::{defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
-use super::take_over::{take_dead_letters, take_marked};
+use super::take_over::take_dead_letters;
 use crate::clients::Connection;
 use crate::consume::deploy::{OtherFilter, Presence};
 use crate::error::Error;
@@ -23,8 +23,8 @@ use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
 use crate::state::{
-    BaseTopic, BypassCommand, Bypasses, ContestedFilter, Departure, Deployments, LaneCommand, LaneSet, Lanes,
-    Mark, NamedCommand, ReaderKey, SubscriptionGroup, Topic, UNDECIDED_FEATURE_LEVEL,
+    BaseTopic, BypassCommand, Bypasses, ContestedFilter, Departure, Deployments, LaneSet, NamedCommand,
+    ReaderKey, SubscriptionGroup, Topic, UNDECIDED_FEATURE_LEVEL,
 };
 
 /// The consumers of a lane get this long after its end to commit what they have consumed. Clients commit every 5 s.
@@ -138,7 +138,11 @@ fn is_idle(lane: Lane<'_>, used_at: Instant) -> bool {
 }
 
 /// Returns the topics in which a lane owns messages that somebody reads.
-fn topics_of_lane<C: Connection>(parts: &DeployTaskParts<'_, C>, base: &str, lane: &str) -> Vec<Arc<Topic>> {
+pub(super) fn topics_of_lane<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    base: &str,
+    lane: &str,
+) -> Vec<Arc<Topic>> {
     let mut topics = [parts.topics_of(base), parts.topics_of(lane)].concat();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
     topics.dedup_by(|one, other| one.name == other.name);
@@ -146,7 +150,11 @@ fn topics_of_lane<C: Connection>(parts: &DeployTaskParts<'_, C>, base: &str, lan
 }
 
 /// Returns true if the filters of a member are known, and none of them is for this topic.
-fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, topic: &str) -> bool {
+pub(super) fn leaves_unread<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    member: &str,
+    topic: &str,
+) -> bool {
     let is_known =
         parts.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty());
     let other_filters = parts.delivery_control.other_filters(member, topic);
@@ -253,46 +261,4 @@ async fn begin_at_lane<C: Connection>(
         queues.lane_start(&lane, &name, id).unwrap_or(0).min(awaited.unwrap_or(u64::MAX))
     };
     parts.begin_queues(leadership, member, topic, start).await
-}
-
-/// Lets the table forget the next ended lane or old rule of a lane set, once the whole lane set has passed its messages.
-/// Returns true if it has forgotten something.
-pub(super) async fn forget_passed_rules<C: Connection>(
-    parts: &DeployTaskParts<'_, C>,
-    leadership: &mut Leadership,
-    lane_set: &LaneSet,
-) -> Result<bool, Error> {
-    let Some(before) = lane_set.next_to_forget() else { return Ok(false) };
-    // Without the expression, other members would get the messages of a test environment when they begin the topic.
-    if lane_set.has_expression_before(before) && may_start_before(parts, lane_set, before).await? {
-        return Ok(false);
-    }
-    for member in lane_set.members().collect::<Vec<_>>() {
-        let is_running = lane_set.end_of(member).is_none();
-        for topic in if member == lane_set.base {
-            parts.topics_of(member)
-        } else {
-            topics_of_lane(parts, &lane_set.base, member)
-        } {
-            // A topic that the whole lane set has dropped would hold the lane for good.
-            let is_dropped = is_running
-                && leaves_unread(parts, member, &topic.name)
-                && !parts.delivery_control.is_wanted_by_relatives(lane_set, member, &topic.name);
-            if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
-                return Ok(false);
-            }
-        }
-    }
-    for lane in lane_set.ended_before(before).collect::<Vec<_>>() {
-        // Only the rules tell which dead letters are those of this lane.
-        let dead_letters = parts.retries.queues_of(lane, &dlq_topic(lane));
-        if dead_letters.iter().any(|queue| !parts.retries.unread(queue).is_empty())
-            || !Box::pin(take_marked(parts, leadership, lane, &lane_set.base, Mark::Deferred)).await?
-        {
-            return Ok(false);
-        }
-        Box::pin(take_marked(parts, leadership, lane, &lane_set.base, Mark::Undecided)).await?;
-    }
-    let command = LaneCommand::Forget { base: lane_set.base.clone(), before };
-    leadership.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)
 }

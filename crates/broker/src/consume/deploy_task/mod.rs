@@ -19,6 +19,7 @@ mod base_starts;
 mod defer_unread;
 mod drains;
 mod filters;
+mod forgetting;
 mod inherited;
 mod lanes;
 mod parts;

@@ -66,13 +66,28 @@ impl<C: Connection> DeployTaskParts<'_, C> {
         topic: &str,
         physical_offset: u64,
     ) -> Result<bool, Error> {
-        let group = group.to_owned();
+        self.is_reached(Some(group.to_owned()), topic, physical_offset).await
+    }
+
+    /// Returns true if a topic has no message left from before a physical offset.
+    pub(super) async fn has_expired(&self, topic: &str, physical_offset: u64) -> Result<bool, Error> {
+        self.is_reached(None, topic, physical_offset).await
+    }
+
+    /// Returns true if each message of a topic before a physical offset has expired, or has been consumed by `group`.
+    async fn is_reached(
+        &self,
+        group: Option<String>,
+        topic: &str,
+        physical_offset: u64,
+    ) -> Result<bool, Error> {
         let topic = topic.to_owned();
         let read = move |replica: &Replica| {
             let queues = replica.state().topics.get(&topic).map(|topic| topic.read_queues);
             for queue_id in 0..queues.unwrap_or_else(|| replica.is_light_queue(&topic).into()) {
                 let queue = QueueReader::new(replica, &topic, queue_id);
-                let committed = replica.state().offsets.get(&group, &topic, queue_id);
+                let committed =
+                    group.as_ref().and_then(|group| replica.state().offsets.get(group, &topic, queue_id));
                 if committed.unwrap_or(0).max(queue.unexpired().start) < queue.offset_from(physical_offset)? {
                     return Ok(false);
                 }

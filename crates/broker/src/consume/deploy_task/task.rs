@@ -6,7 +6,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::base_starts::review_guessed_start;
 use super::drains::Drains;
-use super::lanes::{LaneKeeper, forget_passed_rules, serve_unread_topics};
+use super::forgetting::{FenceKeeper, forget_passed_rules, review_fence};
+use super::lanes::{LaneKeeper, serve_unread_topics};
 use super::parts::DeployTaskParts;
 use super::release::Releases;
 use super::settle::Settlements;
@@ -34,6 +35,7 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
         let mut releases = Releases::default();
         let mut settlements = Settlements::default();
         let mut keeper = LaneKeeper::new(parts.replica);
+        let mut fence_keeper = FenceKeeper::default();
         let roster = Roster { replica: parts.replica, clients: parts.clients };
         let mut reviewed = Instant::now();
         loop {
@@ -53,7 +55,7 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                     finish(&group, Box::pin(drains.end_finished(parts, &group)).await.map(|()| false));
                 }
                 drains.publish(parts);
-                for pair in parts.replica.state().deferred.bypasses.guessed_starts().into_keys() {
+                for pair in parts.replica.state().deferred.bypasses.guessed_starts() {
                     let outcome = Box::pin(review_guessed_start(parts, &leadership, &pair)).await;
                     finish(&pair.group, outcome.map(|()| false));
                 }
@@ -80,6 +82,12 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                         Box::pin(forget_passed_rules(parts, &mut leadership, &lane_set)).await,
                     );
                     watch.update_all(parts, &leadership, ROUND_INTERVAL, &mut finish).await;
+                }
+                for fence in fence_keeper.fences(parts.replica) {
+                    finish(
+                        &fence.base,
+                        Box::pin(review_fence(parts, &leadership, &fence)).await.map(|()| false),
+                    );
                 }
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));
                 Box::pin(roster.enter_running(&leadership)).await.unwrap_or_else(|error| step.fail(error));

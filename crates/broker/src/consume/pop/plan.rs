@@ -603,6 +603,7 @@ impl<'a> SubscriptionPlan<'a> {
             filter: &collection.receive.filter,
             read_policy,
             lane_set: None,
+            fences: &[],
         };
         !read_policy.is_empty() && classifier.verdict(record, &mut 0) == Verdict::Wait
     }

@@ -328,13 +328,19 @@ pub(crate) fn find(
     let state = replica.state();
     loop {
         let version = state.lanes.version();
-        let lane_set = state
-            .lanes
-            .lane_set_of(search.group)
-            .filter(|_| !search.kind.is_retries() && !search.read_policy.ignores_lanes());
-        let QueueSearch { group, filter, read_policy, .. } = *search;
-        let classifier =
-            MessageClassifier { state, group, filter, read_policy, lane_set: lane_set.as_deref() };
+        let QueueSearch { group, topic, filter, read_policy, .. } = *search;
+        let is_shared = !search.kind.is_retries() && !read_policy.ignores_lanes();
+        let lane_set = state.lanes.lane_set_of(group).filter(|_| is_shared);
+        let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
+        let fences = if is_shared { state.fences.in_topic(base, topic) } else { Vec::new() };
+        let classifier = MessageClassifier {
+            state,
+            group,
+            filter,
+            read_policy,
+            lane_set: lane_set.as_deref(),
+            fences: &fences,
+        };
         let found = find_in_queue(replica, search, classifier, reach);
         // The search may have met messages that are newer than the rules which it has used.
         if state.lanes.version() == version {
@@ -428,6 +434,7 @@ fn find_in_archive(
             filter: &Filter::All,
             read_policy: ReadPolicy::none(),
             lane_set: None,
+            fences: &[],
             ..classifier
         };
         return scan(&QueueSearch { max_messages: 1, ..*search }, classifier, offsets, &mut source);
@@ -479,6 +486,7 @@ mod tests {
             filter: search.filter,
             read_policy: search.read_policy,
             lane_set: None,
+            fences: &[],
         };
         super::scan(search, classifier, offsets, source)
     }

@@ -52,7 +52,12 @@ pub(crate) async fn query_consumer_offset(
     if wants_start && committed().is_none() {
         context.broker.begin_queried_topic(group, topic).await;
     } else if wants_start {
-        context.broker.correct_guessed_start(connection, group, topic, header.queue_id.cast_unsigned()).await;
+        let queue_id = header.queue_id.cast_unsigned();
+        if context.broker.needs_start_time(connection, group, topic, queue_id) {
+            context.late_starts.expect_time(Starter { connection, topic, queue_id: header.queue_id }, group);
+            return Err(no_offset());
+        }
+        context.broker.correct_guessed_start(connection, group, topic, queue_id).await;
     }
     if let Some(committed) = committed() {
         // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.
@@ -69,13 +74,11 @@ pub(crate) async fn query_consumer_offset(
         context.leader_term()?;
         first = context.run_patient_lookup(move |context| start_offset(context, connection, &header)).await?;
     }
-    first.map_or_else(
-        || {
-            let remark = "Not found, maybe this group consumer boot first";
-            Err(Refusal::new(response::QUERY_NOT_FOUND, remark))
-        },
-        offset_reply,
-    )
+    offset_reply(first.ok_or_else(no_offset)?)
+}
+
+fn no_offset() -> Refusal {
+    Refusal::new(response::QUERY_NOT_FOUND, "Not found, maybe this group consumer boot first")
 }
 
 /// Handles request 15: commits a group's offset for a queue. The offset is recorded before this function returns, so that
@@ -243,7 +246,8 @@ pub(crate) async fn earliest_store_time(context: Arc<GroupContext>, command: Com
     Reply::with_fields(EarliestStoreTimeResponse { timestamp }.to_ext())
 }
 
-/// Handles request 29: returns the offset for a time, or 0 if the queue does not exist.
+/// Handles request 29: returns the offset for a time, or 0 if the queue does not exist. The time of a consumer whose start was
+/// only a guess replaces that start.
 pub(crate) async fn search_offset(
     context: Arc<GroupContext>,
     channel: Arc<Channel>,
@@ -254,6 +258,14 @@ pub(crate) async fn search_offset(
         return offset_reply(0);
     };
     let topic = header.topic.to_string();
+    let starter = Starter { connection: channel.id, topic: &topic, queue_id: header.queue_id };
+    if let Some(group) = context.late_starts.take_time_question(starter) {
+        context.broker.start_at_time(&group, &topic, header.timestamp).await?;
+        if let Some(start) = context.broker.offsets().get(&group, &topic, queue_id) {
+            context.broker.note_offset_query(channel.id, &topic, queue_id, start);
+            return offset_reply(start);
+        }
+    }
     let is_upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("UPPER"));
     let boundary = if is_upper { Boundary::Upper } else { Boundary::Lower };
     let search = context.run_patient_lookup(move |context| {

@@ -7,7 +7,7 @@ use super::deployments::{Puller, change, start_with_old_topic};
 use super::*;
 
 /// Creates the consumer group G with some lanes, and sends paid, refund and coupon.
-async fn start_lanes(lanes: &[(&str, &str)]) -> Fixture {
+pub(super) async fn start_lanes(lanes: &[(&str, &str)]) -> Fixture {
     let (f, mut producer) = start_with_old_topic().await;
     change(&f, "G", &[]).await.unwrap();
     for (name, rule) in lanes {
@@ -22,34 +22,13 @@ fn owed_offset(f: &Fixture) -> Option<u64> {
 }
 
 /// Lets a canary of the lane L skip the three messages, and ends that lane.
-async fn roll_back_canary(f: &Fixture) {
+pub(super) async fn roll_back_canary(f: &Fixture) {
     let mut canary = Puller::push(f, "L", "canary", &[("T", "*")]).await;
     assert_eq!(canary.pull("T", 1, 0).await, (vec![], 4));
     canary.commit("T", 4).await;
     f.wait_until(|f| owed_offset(f) == Some(1)).await;
     drop(canary);
     change(f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-}
-
-async fn consume_refund(f: &Fixture) {
-    let mut tester = Puller::push(f, "A", "tester", &[("T", "*")]).await;
-    assert_eq!(tester.pull("T", 1, 0).await, (vec!["refund".into()], 4));
-    tester.commit("T", 4).await;
-}
-
-/// Ends the lane A, and gives the deploy task time to forget it.
-async fn end_lane_a(f: &Fixture) {
-    change(f, "A", &[(LANE_ENDED, "true")]).await.unwrap();
-    Puller::push(f, "other", "idle", &[]).await.pull("%RETRY%other", 0, 4000).await;
-}
-
-/// Lets the lane A consume the refund beside a canary, and ends both lanes.
-async fn end_test_lane() -> Fixture {
-    let f = start_lanes(&[("A", "TAGS = 'refund'"), ("L", "0%")]).await;
-    consume_refund(&f).await;
-    roll_back_canary(&f).await;
-    end_lane_a(&f).await;
-    f
 }
 
 /// Returns the readers of another broker group, on which G has begun T.
@@ -99,28 +78,6 @@ async fn second_canary_gets_the_share_that_the_first_has_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ended_test_lane_keeps_its_messages_from_the_base_group() {
-    let f = end_test_lane().await;
-    let mut adopter = Puller::push(&f, "G", "adopter", &[("T", "*")]).await;
-    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
-    adopter.commit("T", 4).await;
-    f.wait_until(|f| f.state.lanes.all().is_empty()).await;
-    f.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_of_the_offsets_frees_an_ended_test_lane() {
-    let f = end_test_lane().await;
-    change(&f, "M", &[(LANE_BASE, "G"), (LANE_RULE, "10%")]).await.unwrap();
-    let _unrelated_canary = Puller::push(&f, "M", "unrelated", &[("U", "*")]).await;
-    let keeps_rule = |f: &Fixture| f.state.lanes.all().iter().any(|set| set.lanes().any(|lane| lane == "A"));
-    assert!(keeps_rule(&f));
-    f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
-    f.wait_until(|f| !keeps_rule(f)).await;
-    f.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offsets_of_a_base_group_stay_while_its_canary_subscribes() {
     let f = start_lanes(&[("L", "0%")]).await;
     let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
@@ -128,29 +85,6 @@ async fn offsets_of_a_base_group_stay_while_its_canary_subscribes() {
     f.wait_until(|f| owed_offset(f) == Some(1) && f.state.deployments.get("L").is_some()).await;
     let refusal = f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await;
     assert!(refusal.unwrap_err().to_string().contains("end that lane first"));
-    f.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ended_test_lane_keeps_its_messages_from_a_canary_that_starts_later() {
-    let f = start_lanes(&[("A", "TAGS = 'refund'"), ("L", "100%")]).await;
-    consume_refund(&f).await;
-    end_lane_a(&f).await;
-    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
-    assert_eq!(canary.pull("T", 1, 0).await.0, ["paid", "coupon"]);
-    f.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ended_test_lane_keeps_its_messages_from_a_canary_that_adds_the_topic_later() {
-    let f = start_lanes(&[("A", "TAGS = 'refund'"), ("L", "100%")]).await;
-    let first_version = Puller::push(&f, "L", "first", &[("U", "*")]).await;
-    f.wait_until(|f| f.state.deployments.get("L").is_some()).await;
-    consume_refund(&f).await;
-    end_lane_a(&f).await;
-    drop(first_version);
-    let mut canary = Puller::push(&f, "L", "second", &[("T", "*"), ("U", "*")]).await;
-    assert_eq!(canary.pull("T", 1, 0).await.0, ["paid", "coupon"]);
     f.stop().await;
 }
 

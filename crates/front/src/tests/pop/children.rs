@@ -12,7 +12,7 @@ const QUEUE: &str = "%LMQ%home%+%#";
 const DEVICE: &str = "%LMQ%lamp@1.2";
 
 /// Returns a request with fields such as `topic=T queueId=0`.
-fn request_with(code: i32, fields: &str) -> Command {
+pub(super) fn request_with(code: i32, fields: &str) -> Command {
     Command::request(code, fields.split(' ').filter_map(|field| field.split_once('=')).collect())
 }
 

@@ -23,8 +23,18 @@ impl Puller {
 
     /// Subscribes to all of T, from its first message.
     pub(super) async fn from_first(f: &Fixture, group: &'static str, id: &str) -> Self {
+        Self::starting(f, group, id, raftmq_remoting::body::ConsumeFromWhere::FirstOffset).await
+    }
+
+    /// Subscribes to all of T.
+    pub(super) async fn starting(
+        f: &Fixture,
+        group: &'static str,
+        id: &str,
+        start: raftmq_remoting::body::ConsumeFromWhere,
+    ) -> Self {
         let data = ConsumerData {
-            consume_from_where: raftmq_remoting::body::ConsumeFromWhere::FirstOffset,
+            consume_from_where: start,
             ..consumer(group, &[("T", "*", 1), (&format!("%RETRY%{group}"), "*", 1)])
         };
         let mut client = f.client().await;

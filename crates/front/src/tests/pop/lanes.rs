@@ -7,7 +7,7 @@ use raftmq_remoting::body::MessageModel;
 use super::deployments::{Puller, change, lag};
 use super::*;
 
-async fn delete(f: &Fixture, name: &str) -> Result<(), String> {
+pub(super) async fn delete(f: &Fixture, name: &str) -> Result<(), String> {
     let deletion = GroupDeletion { name, with_offsets: true };
     f.broker.context.broker.delete_group(deletion).await.map_err(|error| error.to_string())
 }

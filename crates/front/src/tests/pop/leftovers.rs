@@ -2,8 +2,10 @@
 
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
+use raftmq_remoting::body::ConsumeFromWhere;
 use raftmq_remoting::body::MessageModel;
 
+use super::children::request_with;
 use super::deployments::{Puller, change, lag, pop_with};
 use super::lanes::start_lane_set;
 use super::*;
@@ -411,6 +413,45 @@ async fn consumer_that_starts_at_the_first_message_never_learns_a_guessed_start(
     let mut adopter = Puller::from_first(&f, "G", "adopter").await;
     assert_eq!(from_end.offset("T").await, 4);
     assert_eq!(adopter.offset("T").await, 0);
+    f.stop().await;
+}
+
+/// Starts in queue 0 of T as a consumer that is given no offset and has chosen a time.
+async fn start_at(consumer: &mut Puller, time_ms: i64) -> i64 {
+    let query = request_with(request::QUERY_CONSUMER_OFFSET, "consumerGroup=G topic=T queueId=0");
+    assert_eq!(consumer.client.call(query).await.code, response::QUERY_NOT_FOUND);
+    let search =
+        request_with(request::SEARCH_OFFSET_BY_TIMESTAMP, &format!("topic=T queueId=0 timestamp={time_ms}"));
+    consumer.client.call_ok(search).await.ext.get_i64("offset").unwrap().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_starts_at_a_time_gets_what_came_before_its_canary() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    let mut adopter = Puller::starting(&f, "G", "adopter", ConsumeFromWhere::Timestamp).await;
+    assert_eq!(start_at(&mut adopter, 1).await, 0);
+    assert!(f.state.offsets.pending_reset("G", "T", 1).is_some(), "the time counts for all queues");
+    assert_eq!(adopter.offset("T").await, 0);
+    assert_eq!(adopter.pull("T", 0, 0).await.0, ["before", "paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_start_time_takes_nothing_from_the_share_of_a_base_group() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    let mut adopter = Puller::starting(&f, "G", "adopter", ConsumeFromWhere::Timestamp).await;
+    f.wait_until(|f| {
+        f.state
+            .deployments
+            .get("G")
+            .unwrap()
+            .filters
+            .iter()
+            .any(|known| known.topic == "T" && known.departure.is_none())
+    })
+    .await;
+    f.client().await.store(&["share"]).await;
+    assert_eq!(start_at(&mut adopter, i64::MAX / 2).await, 4);
     f.stop().await;
 }
 

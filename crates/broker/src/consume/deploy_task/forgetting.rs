@@ -1,0 +1,149 @@
+//! Forgets the rules of lanes once their lane set has passed their messages, and leaves fences in the topics where it has not.
+
+use std::sync::Arc;
+
+use raftmq_message::topic::dlq_topic;
+use raftmq_raft::Purpose;
+
+use super::lanes::{leaves_unread, topics_of_lane};
+use super::parts::DeployTaskParts;
+use super::take_over::take_marked;
+use crate::clients::Connection;
+use crate::consume::fences::lift_fences;
+use crate::error::Error;
+use crate::leader::{CopyLock, Entry, Leadership};
+use crate::limits::FENCES_MAX;
+use crate::replica::Replica;
+use crate::state::{Fence, Fences, LaneCommand, LaneSet, Lanes, Mark, Named, NamedCommand};
+
+/// A fence can last as long as its messages, so a round looks at just this many.
+const FENCES_PER_ROUND: usize = 16;
+
+/// Lets the table forget the next ended lane or old rule of a lane set, once the whole lane set has passed its messages.
+/// Returns true if it has forgotten something.
+pub(super) async fn forget_passed_rules<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &mut Leadership,
+    lane_set: &LaneSet,
+) -> Result<bool, Error> {
+    let Some(before) = lane_set.next_to_forget() else { return Ok(false) };
+    if !have_all_passed(parts, lane_set, before).await? {
+        return Ok(false);
+    }
+    for lane in lane_set.ended_before(before).collect::<Vec<_>>() {
+        // Only the rules tell which dead letters are those of this lane.
+        let dead_letters = parts.retries.queues_of(lane, &dlq_topic(lane));
+        if dead_letters.iter().any(|queue| !parts.retries.unread(queue).is_empty())
+            || !Box::pin(take_marked(parts, leadership, lane, &lane_set.base, Mark::Deferred)).await?
+        {
+            return Ok(false);
+        }
+        Box::pin(take_marked(parts, leadership, lane, &lane_set.base, Mark::Undecided)).await?;
+    }
+    // Resets take this lock too, and one that has come meanwhile needs the rules.
+    let lock = leadership.lock_copies().await;
+    if !have_all_passed(parts, lane_set, before).await? {
+        return Ok(false);
+    }
+    Box::pin(put_up_fences(parts, &lock, lane_set, before)).await?;
+    let command = LaneCommand::Forget { base: lane_set.base.clone(), before };
+    lock.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)
+}
+
+/// Returns true if each member has passed a physical offset in the topics that it or the base group reads.
+async fn have_all_passed<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    lane_set: &LaneSet,
+    before: u64,
+) -> Result<bool, Error> {
+    for member in lane_set.members().collect::<Vec<_>>() {
+        let is_running = lane_set.end_of(member).is_none();
+        for topic in topics_of_lane(parts, &lane_set.base, member) {
+            // A topic that the whole lane set has dropped would hold the lane for good.
+            let is_dropped = is_running
+                && leaves_unread(parts, member, &topic.name)
+                && !parts.delivery_control.is_wanted_by_relatives(lane_set, member, &topic.name);
+            if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Stores the fences that replace the expressions which are about to be forgotten.
+async fn put_up_fences<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    lock: &CopyLock<'_>,
+    lane_set: &LaneSet,
+    before: u64,
+) -> Result<(), Error> {
+    if parts.replica.group().feature_level() < Fence::FEATURE_LEVEL {
+        return Ok(());
+    }
+    let topics_of = |lane: &str| parts.topics_of(lane).iter().map(|topic| topic.name.clone()).collect();
+    for fence in lane_set.fences_before(before, topics_of) {
+        if !is_needed(parts, &fence).await? {
+            continue;
+        }
+        let fences = &parts.replica.state().fences;
+        if fences.count() >= FENCES_MAX && !fences.has(fence.name()) {
+            return Err(Error::ChangeRejected(format!(
+                "cannot forget a lane's expression, because the broker group has {FENCES_MAX} fences, which is the \
+                 limit: wait until their messages expire, or delete their topics"
+            )));
+        }
+        let command = NamedCommand::Put(fence);
+        lock.write(Entry::command::<Fences>(Purpose::Consumption, &command)?).in_time().await?;
+    }
+    Ok(())
+}
+
+/// Returns true if a member of the lane set can still meet the messages behind a fence without a reset.
+async fn is_needed<C: Connection>(parts: &DeployTaskParts<'_, C>, fence: &Fence) -> Result<bool, Error> {
+    let state = parts.replica.state();
+    let Fence { base, topic, physical_offsets, .. } = fence;
+    if !state.groups.has(base) || parts.has_expired(topic, physical_offsets.end).await? {
+        return Ok(false);
+    }
+    // The rewind of a guessed start comes before the end of the guess, so the offsets are read last.
+    if state.deferred.bypasses.has_guess(base, topic) {
+        return Ok(true);
+    }
+    let lane_set = state.lanes.lane_set_of(base);
+    let lanes = lane_set.iter().flat_map(|lane_set| lane_set.lanes());
+    for member in [base.as_str()].into_iter().chain(lanes).collect::<Vec<_>>() {
+        if !parts.has_passed(member, topic, physical_offsets.end).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Goes round the fences, and lifts those that are no longer needed.
+#[derive(Default)]
+pub(super) struct FenceKeeper {
+    /// The fences whose turn is yet to come.
+    waiting: Vec<Arc<Fence>>,
+}
+
+impl FenceKeeper {
+    /// Returns the fences whose turn it is.
+    pub(super) fn fences(&mut self, replica: &Replica) -> Vec<Arc<Fence>> {
+        if self.waiting.is_empty() {
+            self.waiting = replica.state().fences.all();
+        }
+        self.waiting.split_off(self.waiting.len().saturating_sub(FENCES_PER_ROUND))
+    }
+}
+
+pub(super) async fn review_fence<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &Leadership,
+    fence: &Arc<Fence>,
+) -> Result<(), Error> {
+    if parts.replica.state().fences.has(fence.name()) && !is_needed(parts, fence).await? {
+        lift_fences(leadership, vec![fence.clone()]).await?;
+    }
+    Ok(())
+}

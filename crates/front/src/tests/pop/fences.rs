@@ -1,0 +1,137 @@
+//! Tests that the messages of a test lane stay out of production after that lane's rule is forgotten.
+
+use raftmq_broker::consume::resets::OffsetTarget;
+use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
+
+use super::awaited_bases::{roll_back_canary, start_lanes};
+use super::deployments::{Puller, change};
+use super::lanes::delete;
+use super::*;
+
+const TEST_LANE: (&str, &str) = ("B", "TAGS = 'refund'");
+
+fn fences(f: &Fixture) -> usize {
+    f.broker.context.broker.table_usages().iter().find(|usage| usage.label == "fences").unwrap().count
+}
+
+/// Lets the test lane consume these messages, and ends and deletes it.
+async fn run_test_lane(f: &Fixture, expected: &[&str]) {
+    let mut tester = Puller::push(f, "B", "tester", &[("T", "*")]).await;
+    assert_eq!(tester.pull("T", 1, 0).await.0, expected);
+    tester.commit("T", 4).await;
+    f.wait_until(|f| f.state.offsets.get("B", "T", 0) == Some(4)).await;
+    drop(tester);
+    change(f, "B", &[(LANE_ENDED, "true")]).await.unwrap();
+    f.wait_until(|f| !f.state.lanes.all().iter().any(|set| set.lanes().any(|lane| lane == "B"))).await;
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
+    delete(f, "B").await.unwrap();
+    assert_eq!(fences(f), 1);
+}
+
+async fn start_after_test_lane(others: &[(&str, &str)]) -> Fixture {
+    let f = start_lanes(&[&[TEST_LANE], others].concat()).await;
+    run_test_lane(&f, &["refund"]).await;
+    f
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_starts_at_the_first_message_gets_no_test_message() {
+    let f = start_after_test_lane(&[]).await.restart().await;
+    f.client().await.store(&["refund"]).await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.pull("T", 1, 0).await, (vec!["paid".into(), "coupon".into(), "refund".into()], 5));
+    adopter.commit("T", 5).await;
+    f.wait_until(|f| fences(f) == 0).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_that_pops_gets_no_test_message() {
+    let f = start_after_test_lane(&[]).await;
+    assert_eq!(bodies(&f.client().await.pop(pop_of(32)).await), ["paid", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn awaited_base_group_gets_no_test_message() {
+    let f = start_after_test_lane(&[("L", "0%")]).await;
+    roll_back_canary(&f).await;
+    let mut adopter = Puller::push(&f, "G", "adopter", &[("T", "*")]).await;
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    adopter.commit("T", 4).await;
+    f.wait_until(|f| f.state.lanes.all().is_empty() && fences(f) == 0).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canary_that_adds_the_topic_later_gets_no_test_message() {
+    let f = start_after_test_lane(&[("L", "100%")]).await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_canary_that_starts_at_the_first_message_gets_no_test_message() {
+    let f = start_after_test_lane(&[]).await;
+    let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "10%")]).await.unwrap();
+    let mut canary = Puller::from_first(&f, "L", "canary").await;
+    assert_eq!(canary.collect("%RETRY%L", 0, 2).await, ["paid", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewind_of_a_guessed_start_brings_no_test_message() {
+    let f = start_after_test_lane(&[]).await;
+    let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "10%")]).await.unwrap();
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(4)).await;
+    // The deploy task looks at the fence meanwhile.
+    canary.pull("%RETRY%L", 0, 2500).await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.offset("T").await, 1);
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lane_that_came_first_keeps_the_messages_that_the_expression_matches() {
+    let f = start_lanes(&[("A", "100%"), TEST_LANE]).await;
+    run_test_lane(&f, &[]).await;
+    let mut canary = Puller::push(&f, "A", "canary", &[("T", "*")]).await;
+    assert_eq!(canary.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_repeats_the_messages_of_a_forgotten_lane() {
+    let f = start_after_test_lane(&[]).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let resets = f.broker.context.broker.resets();
+    resets.reset_group_offsets("G", &topic, None, OffsetTarget::Time(0), true).await.unwrap();
+    let mut adopter = Puller::push(&f, "G", "adopter", &[("T", "*")]).await;
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcasting_consumer_gets_the_messages_of_a_forgotten_lane() {
+    let f = start_after_test_lane(&[]).await;
+    let mut screen = f.client().await;
+    let message_model = raftmq_remoting::body::MessageModel::Broadcasting;
+    screen
+        .call_ok(heartbeat("screen", ConsumerData { message_model, ..consumer("G", &[("T", "*", 0)]) }))
+        .await;
+    assert_eq!(message_bodies(&screen.call_ok(pull("T", 1, 0, "*")).await.body).len(), 3);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fence_goes_with_its_base_group() {
+    let f = start_after_test_lane(&[]).await;
+    delete(&f, "G").await.unwrap();
+    assert_eq!(fences(&f), 0);
+    f.stop().await;
+}
