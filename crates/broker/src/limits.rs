@@ -158,7 +158,7 @@ pub(crate) const CHILD_OFFSETS_MAX: usize = 16_000_000;
 pub(crate) const BROADCASTERS_MAX: usize = 200_000;
 /// Limits the readers that are owed a topic in which they have no place yet.
 pub(crate) const AWAITED_READERS_MAX: usize = 1_000_000;
-/// Limits the expressions of forgotten lanes that still apply, counted once for each topic.
+/// Limits the rules of forgotten lanes that still apply, counted once for each topic.
 pub(crate) const FENCES_MAX: usize = 20_000;
 /// Most consumers have returned this long after a restore. Later, a client without a heartbeat has probably only reconnected, or is
 /// rocketmq-mqtt, which commits for devices that never pull.

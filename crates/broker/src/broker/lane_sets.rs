@@ -125,7 +125,7 @@ impl<C: Connection> Broker<C> {
         if let Some(name) = addressee(message) {
             return lane_set.members().find(|member| *member == name).map(str::to_owned);
         }
-        let owner = lane_set.owner_of(message, &mut 0);
+        let owner = &*self.replica.state().owner_of(group, message)?;
         // The owner's state tells of its copies too, but not of one that it has passed on.
         let is_passed = self.consume_state_of(owner, message) == Some(ConsumeState::Passed)
             || self.replica.state().groups.get(owner).is_some_and(|lane| lane.is_ended_lane());

@@ -15,7 +15,7 @@ use super::data::{
 use super::listing::Position;
 use super::members::{Member, Members, accepting_broker};
 use super::registry::ClientRegistry;
-use super::subscriptions::Subscriptions;
+use super::subscriptions::{MemberSubscriptions, Subscriptions};
 
 /// The groups that a client has registered for over one connection.
 #[derive(Debug)]
@@ -217,7 +217,8 @@ impl<C: Connection> ClientRegistry<C> {
         })
     }
 
-    /// Returns the start that the member on one connection has declared, if it shares a topic with its consumer group.
+    /// Returns the start that the consumer on a connection has declared, if it shares a topic with its consumer group. Over the VIP
+    /// port, a consumer does not ask on the connection of its heartbeats, so its start is known only if all subscribers agree.
     pub(crate) fn start_of_member(
         &self,
         group: &str,
@@ -225,10 +226,17 @@ impl<C: Connection> ClientRegistry<C> {
         topic: &str,
     ) -> Option<ConsumeFromWhere> {
         let tables = self.tables.lock();
-        let member = tables.consumers.get(group).and_then(|group| group.members.get(connection));
-        let own = member.and_then(|member| member.subscriptions.as_ref());
-        own.filter(|own| own.shared.model == MessageModel::Clustering && own.get(topic).is_some())
-            .map(|own| own.from_where)
+        let group = tables.consumers.get(group)?;
+        let start_of = |own: &MemberSubscriptions| {
+            (own.shared.model == MessageModel::Clustering && own.get(topic).is_some())
+                .then_some(own.from_where)
+        };
+        if let Some(member) = group.members.get(connection) {
+            return start_of(member.subscriptions.as_ref()?);
+        }
+        let mut starts = group.subscribers_of(topic).map(|(_, own)| start_of(own));
+        let first = starts.next()?;
+        first.filter(|_| starts.all(|start| start == first))
     }
 
     /// Returns true if a member of a consumer group reads only by popping.

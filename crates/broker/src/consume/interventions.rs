@@ -261,8 +261,7 @@ impl Intervention<'_> {
         if let Some(owner) = addressee(message) {
             return owner != self.group;
         }
-        let lane_set = self.replica.state().lanes.lane_set_of(self.group);
-        lane_set.is_some_and(|lane_set| lane_set.owner_of(message, &mut 0) != self.group)
+        self.replica.state().owner_of(self.group, message).as_deref() != Some(self.group)
             || self.is_filtered_out(message)
     }
 

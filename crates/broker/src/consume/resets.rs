@@ -13,7 +13,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
-use crate::consume::fences::lift_fences;
+use crate::consume::fences::open_fences;
 use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
@@ -269,9 +269,8 @@ impl OffsetResetter {
         if !matches!(target, OffsetTarget::End) {
             Box::pin(self.rewinds.raise_barriers(&self.replica, &lock, &targets, target.time_ms())).await?;
         }
-        // A replay repeats all the messages that it announces.
-        if !is_from_guess && !resets.is_empty() && !self.skips_retries(topic, target) {
-            lift_fences(&lock, state.fences.in_topic(group, &topic.name)).await?;
+        if !is_from_guess && !self.skips_retries(topic, target) {
+            Box::pin(open_fences(state, &lock, &resets)).await?;
         }
         self.reset_offsets(&lock, group, resets).await?;
         if may_skip && self.skips_retries(topic, target) {
@@ -487,8 +486,8 @@ impl OffsetResetter {
             self.reset_offsets(&leadership, lane, own).await?;
         }
         let topics = BTreeSet::from_iter(resets.iter().map(|reset| reset.topic.clone()));
-        for topic in topics.iter().filter(|_| source != destination) {
-            lift_fences(&leadership, state.fences.in_topic(destination, topic)).await?;
+        if source != destination {
+            Box::pin(open_fences(state, &leadership, &resets)).await?;
         }
         self.reset_offsets(&leadership, destination, resets).await?;
         for topic in topics {

@@ -200,10 +200,10 @@ fn measure(
         },
         TableUsage {
             label: "fences",
-            what: "expressions of ended lanes in topics that their base groups have not read",
+            what: "rules of ended lanes in topics that their base groups have not read",
             count: state.fences.count(),
             limit: Some(FENCES_MAX),
-            remedy: "delete the topics that only ended lanes have read, or shorten their retention",
+            remedy: "delete the topics that only lanes read, or shorten their retention",
         },
         TableUsage {
             label: "locks",

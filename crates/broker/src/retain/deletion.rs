@@ -9,7 +9,7 @@ use raftmq_message::topic::{is_system_topic, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use crate::clients::SubscriptionLookup;
-use crate::consume::fences::lift_fences;
+use crate::consume::fences::remove_fences;
 use crate::consume::former_starts::forget_starts;
 use crate::consume::offsets::{PendingOffsets, split_into_batches};
 use crate::consume::owed::{Retries, topics_of};
@@ -263,7 +263,7 @@ impl Deletions {
         name: &str,
         kept: Option<Vec<OffsetCommit>>,
     ) -> Result<(), Error> {
-        lift_fences(leadership, self.replica.state().fences.of_base(name)).await?;
+        remove_fences(leadership, self.replica.state().fences.of_base(name)).await?;
         let mut change = Change::new::<Groups>(&GroupCommand::Delete { name: name.to_owned() })?;
         if let Some(kept) = kept {
             change = change

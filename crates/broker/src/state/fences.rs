@@ -1,6 +1,8 @@
-//! The table of fences. A *fence* is what remains of a lane's expression in one topic, when the lane's rule is forgotten before
-//! its lane set has read that topic. It keeps the messages of a test environment from a member that begins the topic later.
+//! The table of fences. A *fence* is what remains of a lane's rule in one topic, when the rule is forgotten before the whole lane
+//! set has read that topic. Without it, the lane's messages would fall to the next rule that matches: to a lane that has already
+//! skipped them, or from a test environment to production.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
@@ -11,44 +13,96 @@ use serde::{Deserialize, Serialize};
 use super::lane_rule::LaneRule;
 use super::named::{Named, NamedTable};
 
+/// Says who gets the messages that the rule of a fence has selected.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Heir {
+    /// The lane has not read the topic.
+    BaseGroup,
+    /// The lane has dealt with them. They go to the base group only in the queues that a reset has replayed since.
+    Nobody { replayed_queues: BTreeSet<u32> },
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Fence {
+    /// The fences of a topic are sorted by their lanes, which is the order of the rules.
     name: String,
     pub(crate) base: String,
     pub(crate) topic: String,
-    lane: String,
-    /// The part of the log in which the expression has applied.
+    pub(crate) lane: String,
+    /// The part of the log in which the rule has applied.
     pub(crate) physical_offsets: Range<u64>,
-    expression: String,
+    text: String,
+    pub(crate) heir: Heir,
     #[serde(skip)]
     rule: OnceLock<Option<LaneRule>>,
 }
 
 impl Fence {
-    pub(super) fn new(
-        base: &str,
-        topic: &str,
-        lane: &str,
-        physical_offsets: Range<u64>,
-        expression: &str,
-    ) -> Self {
+    pub(crate) fn new(base: &str, topic: &str, rule: &PastRule<'_>, heir: Heir) -> Self {
         Self {
-            name: format!("{base} {topic} {lane} {}", physical_offsets.start),
+            name: format!("{base} {topic} {} {}", rule.lane, rule.physical_offsets.start),
             base: base.to_owned(),
             topic: topic.to_owned(),
-            lane: lane.to_owned(),
-            physical_offsets,
-            expression: expression.to_owned(),
+            lane: rule.lane.to_owned(),
+            physical_offsets: rule.physical_offsets.clone(),
+            text: rule.text.to_owned(),
+            heir,
             rule: OnceLock::new(),
         }
     }
 
-    /// Returns true if the lane has had a message which the remaining rules give to `owner`. Adds the estimated CPU cost to `work`.
-    pub(crate) fn keeps_from(&self, owner: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
-        let rule = || self.rule.get_or_init(|| LaneRule::parse(&self.expression).ok()).as_ref();
+    /// Returns true if the rule has selected a message before that of `owner` was tried.
+    fn precedes(&self, owner: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
+        let rule = || self.rule.get_or_init(|| LaneRule::parse(&self.text).ok()).as_ref();
         self.physical_offsets.contains(&record.physical_offset().cast_unsigned())
-            && (owner == self.base || self.lane.as_str() < owner)
+            && (owner == self.base || self.lane.as_str() <= owner)
             && rule().is_some_and(|rule| rule.matches(&self.lane, record, work))
+    }
+}
+
+/// A rule that a lane has had.
+pub(crate) struct PastRule<'a> {
+    pub(crate) lane: &'a str,
+    pub(crate) physical_offsets: Range<u64>,
+    pub(crate) text: &'a str,
+    pub(crate) is_percentage: bool,
+}
+
+/// The fences of one base group in one topic.
+#[derive(Default)]
+pub(crate) struct TopicFences(Vec<Arc<Fence>>);
+
+impl TopicFences {
+    pub(crate) fn none() -> &'static Self {
+        static NONE: TopicFences = TopicFences(Vec::new());
+        &NONE
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Fence> {
+        self.0.iter().map(Arc::as_ref)
+    }
+
+    /// Returns the consumer group, if any, that owns a message which the remaining rules give to `owner`. Adds the estimated CPU
+    /// cost to `work`.
+    pub(crate) fn owner_instead_of<'a>(
+        &'a self,
+        owner: &'a str,
+        record: &RecordView<'_>,
+        work: &mut usize,
+    ) -> Option<&'a str> {
+        let Some(fence) = self.iter().find(|fence| fence.precedes(owner, record, work)) else {
+            return Some(owner);
+        };
+        match &fence.heir {
+            Heir::BaseGroup => Some(&fence.base),
+            Heir::Nobody { replayed_queues } => {
+                replayed_queues.contains(&record.queue_id().cast_unsigned()).then_some(&fence.base)
+            }
+        }
     }
 }
 
@@ -69,11 +123,11 @@ impl Fences {
         self.with_prefix(&format!("{base} "))
     }
 
-    pub(crate) fn in_topic(&self, base: &str, topic: &str) -> Vec<Arc<Fence>> {
+    pub(crate) fn in_topic(&self, base: &str, topic: &str) -> TopicFences {
         // Every search asks, and the table is usually empty.
         if self.version() == 0 || self.count() == 0 {
-            return Vec::new();
+            return TopicFences::default();
         }
-        self.with_prefix(&format!("{base} {topic} "))
+        TopicFences(self.with_prefix(&format!("{base} {topic} ")))
     }
 }

@@ -436,9 +436,12 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("past barrier added", change::<PastBarriers>(NamedCommand::Add { value: sample_past(), max: 9 })),
         ("past barrier deleted", change::<PastBarriers>(NamedCommand::Delete { name: "t 1".into() })),
         ("past barrier put", change::<PastBarriers>(NamedCommand::Put(sample_past()))),
-        ("fence added", change::<Fences>(NamedCommand::Add { value: sample_fence(), max: 9 })),
+        ("fence added", change::<Fences>(NamedCommand::Add { value: sample_fence(Heir::BaseGroup), max: 9 })),
         ("fence deleted", change::<Fences>(NamedCommand::Delete { name: "g t l 4".into() })),
-        ("fence put", change::<Fences>(NamedCommand::Put(sample_fence()))),
+        (
+            "fence put",
+            change::<Fences>(NamedCommand::Put(sample_fence(Heir::Nobody { replayed_queues: [2].into() }))),
+        ),
         (
             "level recall added",
             change::<LevelRecalls>(NamedCommand::Add { value: LevelRecall::new(3, 7), max: 9 }),
@@ -631,8 +634,9 @@ const TERMS: LeaseTerms = LeaseTerms {
     attempt_id: Some(6),
 };
 
-fn sample_fence() -> Fence {
-    Fence::new("g", "t", "l", 4..9, "a = 1")
+fn sample_fence(heir: Heir) -> Fence {
+    let rule = PastRule { lane: "l", physical_offsets: 4..9, text: "a = 1", is_percentage: false };
+    Fence::new("g", "t", &rule, heir)
 }
 
 fn pop_queue() -> PopQueue {

@@ -14,7 +14,7 @@ use raftmq_world::hash::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
-use super::fences::Fence;
+use super::fences::PastRule;
 use super::lane_rule::LaneRule;
 
 /// A lane keeps this many rules although its lane set has passed their messages, so that a reset finds the same owners.
@@ -96,20 +96,21 @@ impl LaneSet {
         self.lanes.values().filter_map(of_lane).min()
     }
 
-    /// Returns a fence for each expression that [`LaneCommand::Forget`] would remove, in each topic of its lane.
-    pub(crate) fn fences_before(&self, before: u64, topics_of: impl Fn(&str) -> Vec<String>) -> Vec<Fence> {
-        let mut fences = Vec::new();
+    /// Returns the rules that [`LaneCommand::Forget`] would remove.
+    pub(crate) fn rules_before(&self, before: u64) -> Vec<PastRule<'_>> {
+        let mut rules = Vec::new();
         for (lane, epochs) in &self.lanes {
             for (epoch, next) in epochs.iter().zip(&epochs[1..]).take(forgotten_count(epochs, before)) {
-                let Some(text) = epoch.text.as_ref().filter(|_| !epoch.has_percentage()) else { continue };
-                let fence = |topic: String| Fence::new(&self.base, &topic, lane, epoch.from..next.from, text);
-                fences.extend(topics_of(lane).into_iter().map(fence));
+                let Some(text) = &epoch.text else { continue };
+                let physical_offsets = epoch.from..next.from;
+                rules.push(PastRule { lane, physical_offsets, text, is_percentage: epoch.has_percentage() });
             }
         }
-        fences
+        rules
     }
 
-    /// Returns the consumer group that owns a message. Adds the estimated CPU cost to `work`.
+    /// Returns the consumer group that owns a message, unless a [fence](super::TopicFences::owner_instead_of) applies. Adds the
+    /// estimated CPU cost to `work`.
     pub(crate) fn owner_of(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
         let mut lanes = self.lanes.iter();
         let owner = lanes.find(|(lane, epochs)| {

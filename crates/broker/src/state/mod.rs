@@ -45,7 +45,7 @@
 //! | [`BroadcastPlaces`] | 39 | the offsets of broadcasting consumers that can forget them |
 //! | [`PastBarriers`] | 40 | the barriers of finished changes, for consumer groups that are rewound |
 //! | `Bypasses` | 42 | the offsets that base groups were given in topics that only their lanes read |
-//! | `Fences` | 43 | the expressions of forgotten lanes, in topics that their lane sets have yet to read |
+//! | `Fences` | 43 | the rules of forgotten lanes, in topics that their lane sets have yet to read |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -118,6 +118,7 @@ mod users;
 use std::path::Path;
 use std::sync::Arc;
 
+use raftmq_message::RecordView;
 use raftmq_raft::{FeatureLevel, Tables};
 use raftmq_store::{
     ChildFunctions, ConsumeQueues, DEFAULT_UNITS_PER_FILE, IndexFiles, IndexShape, OpenFiles, TimerIndex,
@@ -149,7 +150,7 @@ pub use events::{EventList, Events, HISTORY_FEATURE_LEVEL, Incident};
 pub(crate) use events::{Runs, push_event};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub(crate) use extractors::{child_flags, may_enter_children};
-pub(crate) use fences::{Fence, Fences};
+pub(crate) use fences::{Fence, Fences, Heir, PastRule, TopicFences};
 pub use group_queue::PopQueue;
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
@@ -340,6 +341,17 @@ impl State {
         } else {
             stored
         })
+    }
+
+    /// Returns the member of a consumer group's lane set that owns a message, or `None` if a forgotten lane has dealt with it.
+    pub(crate) fn owner_of(&self, group: &str, message: &RecordView<'_>) -> Option<String> {
+        let lane_set = self.lanes.lane_set_of(group);
+        let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
+        let owner = lane_set.as_ref().map_or(group, |lane_set| lane_set.owner_of(message, &mut 0));
+        self.fences
+            .in_topic(base, message.topic())
+            .owner_instead_of(owner, message, &mut 0)
+            .map(str::to_owned)
     }
 
     /// Returns the number of entries in [`RecentDeletions`].

@@ -12,7 +12,7 @@ use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
-use crate::state::{Fence, LaneSet, State};
+use crate::state::{LaneSet, State, TopicFences};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,7 +154,7 @@ pub(crate) struct MessageClassifier<'a> {
     pub(crate) read_policy: &'a ReadPolicy,
     /// Set if the reader's consumer group shares the queue with lanes or with a base group.
     pub(crate) lane_set: Option<&'a LaneSet>,
-    pub(crate) fences: &'a [Arc<Fence>],
+    pub(crate) fences: &'a TopicFences,
 }
 
 impl MessageClassifier<'_> {
@@ -184,9 +184,8 @@ impl MessageClassifier<'_> {
     pub(crate) fn verdict(&self, bytes: &[u8], work: &mut usize) -> Verdict {
         *work += RECORD_PARSE_COST;
         let Ok(record) = RecordView::parse(bytes) else { return Verdict::Pass };
-        if self.lane_set.is_some_and(|lane_set| lane_set.owner_of(&record, work) != self.group)
-            || self.fences.iter().any(|fence| fence.keeps_from(self.group, &record, work))
-        {
+        let owner = self.lane_set.map_or(self.group, |lane_set| lane_set.owner_of(&record, work));
+        if self.fences.owner_instead_of(owner, &record, work) != Some(self.group) {
             return Verdict::Pass;
         }
         if !self.filter.matches_record(&record, work) {

@@ -106,22 +106,19 @@ fn find_owed(
         let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
         filters.peek().is_none() || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
-    let fences = lane_set.as_ref().map(|lane_set| state.fences.in_topic(&lane_set.base, &queue.topic));
-    let is_fenced = |record: &RecordView<'_>| {
-        fences.iter().flatten().any(|fence| fence.keeps_from(&queue.group, record, &mut 0))
+    let base = lane_set.as_ref().map_or(&queue.group, |lane_set| &lane_set.base);
+    let fences = state.fences.in_topic(base, &queue.topic);
+    let is_own = |lane_set: &LaneSet, record: &RecordView<'_>| {
+        fences.owner_instead_of(lane_set.owner_of(record, &mut 0), record, &mut 0) == Some(&queue.group)
     };
     let verdict_of = |record: RecordView<'_>| match &lane_set {
         _ if is_retry && addressee(&record) == Some(&queue.group) => Verdict::Defer,
-        Some(lane_set)
-            if !is_retry && lane_set.owner_of(&record, &mut 0) == queue.group && !is_fenced(&record) =>
-        {
-            match is_wanted(lane_set, &record) {
-                true => Verdict::Defer,
-                false => {
-                    leftovers.as_ref().map_or(Verdict::Pass, |leftovers| leftovers.verdict_of(state, &record))
-                }
+        Some(lane_set) if !is_retry && is_own(lane_set, &record) => match is_wanted(lane_set, &record) {
+            true => Verdict::Defer,
+            false => {
+                leftovers.as_ref().map_or(Verdict::Pass, |leftovers| leftovers.verdict_of(state, &record))
             }
-        }
+        },
         _ => Verdict::Pass,
     };
     let end =

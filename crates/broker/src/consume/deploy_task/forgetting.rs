@@ -1,5 +1,6 @@
 //! Forgets the rules of lanes once their lane set has passed their messages, and leaves fences in the topics where it has not.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::topic::dlq_topic;
@@ -9,12 +10,12 @@ use super::lanes::{leaves_unread, topics_of_lane};
 use super::parts::DeployTaskParts;
 use super::take_over::take_marked;
 use crate::clients::Connection;
-use crate::consume::fences::lift_fences;
+use crate::consume::fences::remove_fences;
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::limits::FENCES_MAX;
 use crate::replica::Replica;
-use crate::state::{Fence, Fences, LaneCommand, LaneSet, Lanes, Mark, Named, NamedCommand};
+use crate::state::{Fence, Fences, Heir, LaneCommand, LaneSet, Lanes, Mark, Named, NamedCommand, PastRule};
 
 /// A fence can last as long as its messages, so a round looks at just this many.
 const FENCES_PER_ROUND: usize = 16;
@@ -71,7 +72,7 @@ async fn have_all_passed<C: Connection>(
     Ok(true)
 }
 
-/// Stores the fences that replace the expressions which are about to be forgotten.
+/// Stores the fences that replace the rules which are about to be forgotten.
 async fn put_up_fences<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     lock: &CopyLock<'_>,
@@ -81,15 +82,15 @@ async fn put_up_fences<C: Connection>(
     if parts.replica.group().feature_level() < Fence::FEATURE_LEVEL {
         return Ok(());
     }
-    let topics_of = |lane: &str| parts.topics_of(lane).iter().map(|topic| topic.name.clone()).collect();
-    for fence in lane_set.fences_before(before, topics_of) {
+    let rules = lane_set.rules_before(before);
+    for fence in rules.iter().flat_map(|rule| fences_for(parts, lane_set, rule)).collect::<Vec<_>>() {
         if !is_needed(parts, &fence).await? {
             continue;
         }
         let fences = &parts.replica.state().fences;
         if fences.count() >= FENCES_MAX && !fences.has(fence.name()) {
             return Err(Error::ChangeRejected(format!(
-                "cannot forget a lane's expression, because the broker group has {FENCES_MAX} fences, which is the \
+                "cannot forget a lane's rule, because the broker group has {FENCES_MAX} fences, which is the \
                  limit: wait until their messages expire, or delete their topics"
             )));
         }
@@ -99,6 +100,26 @@ async fn put_up_fences<C: Connection>(
     Ok(())
 }
 
+/// Returns a fence for each topic in which a rule must not just vanish. Where a canary has read, its messages can only come again.
+fn fences_for<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    lane_set: &LaneSet,
+    rule: &PastRule<'_>,
+) -> Vec<Fence> {
+    let base = &lane_set.base;
+    let topics_of = |lane: &str| parts.topics_of(lane).into_iter().map(|topic| topic.name.clone());
+    let own: BTreeSet<_> = topics_of(rule.lane).collect();
+    let mut of_later: BTreeSet<_> =
+        lane_set.lanes().filter(|lane| *lane > rule.lane).flat_map(topics_of).collect();
+    let later_fences =
+        parts.replica.state().fences.of_base(base).into_iter().filter(|fence| *fence.lane > *rule.lane);
+    of_later.extend(later_fences.map(|fence| fence.topic.clone()));
+    let unread = of_later.difference(&own).map(|topic| Fence::new(base, topic, rule, Heir::BaseGroup));
+    let tested = own.iter().filter(|_| !rule.is_percentage);
+    let nobody = || Heir::Nobody { replayed_queues: BTreeSet::new() };
+    unread.chain(tested.map(|topic| Fence::new(base, topic, rule, nobody()))).collect()
+}
+
 /// Returns true if a member of the lane set can still meet the messages behind a fence without a reset.
 async fn is_needed<C: Connection>(parts: &DeployTaskParts<'_, C>, fence: &Fence) -> Result<bool, Error> {
     let state = parts.replica.state();
@@ -106,8 +127,10 @@ async fn is_needed<C: Connection>(parts: &DeployTaskParts<'_, C>, fence: &Fence)
     if !state.groups.has(base) || parts.has_expired(topic, physical_offsets.end).await? {
         return Ok(false);
     }
-    // The rewind of a guessed start comes before the end of the guess, so the offsets are read last.
-    if state.deferred.bypasses.has_guess(base, topic) {
+    // Offsets that the deploy task has given a base group can be rewound or deleted. A rewind comes before the end of its
+    // guess, so the offsets are read last.
+    let bypasses = &state.deferred.bypasses;
+    if bypasses.has_guess(base, topic) || bypasses.has_topic(base, topic) && !parts.reads(base, topic) {
         return Ok(true);
     }
     let lane_set = state.lanes.lane_set_of(base);
@@ -120,7 +143,7 @@ async fn is_needed<C: Connection>(parts: &DeployTaskParts<'_, C>, fence: &Fence)
     Ok(false)
 }
 
-/// Goes round the fences, and lifts those that are no longer needed.
+/// Goes round the fences, and removes those that are no longer needed.
 #[derive(Default)]
 pub(super) struct FenceKeeper {
     /// The fences whose turn is yet to come.
@@ -143,7 +166,7 @@ pub(super) async fn review_fence<C: Connection>(
     fence: &Arc<Fence>,
 ) -> Result<(), Error> {
     if parts.replica.state().fences.has(fence.name()) && !is_needed(parts, fence).await? {
-        lift_fences(leadership, vec![fence.clone()]).await?;
+        remove_fences(leadership, vec![fence.clone()]).await?;
     }
     Ok(())
 }

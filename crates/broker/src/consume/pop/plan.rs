@@ -38,7 +38,7 @@ use crate::queue::starts::Newcomer;
 use crate::replica::Replica;
 use crate::state::{
     Deferrals, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
-    SubscriptionGroup, Topic, is_child, short_id,
+    SubscriptionGroup, Topic, TopicFences, is_child, short_id,
 };
 
 /// The searches of one round stop at this cost, so that other tasks get their turn.
@@ -603,7 +603,7 @@ impl<'a> SubscriptionPlan<'a> {
             filter: &collection.receive.filter,
             read_policy,
             lane_set: None,
-            fences: &[],
+            fences: TopicFences::none(),
         };
         !read_policy.is_empty() && classifier.verdict(record, &mut 0) == Verdict::Wait
     }

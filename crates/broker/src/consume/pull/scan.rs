@@ -17,7 +17,7 @@ use crate::queue::sources::{
     ArchiveSource, ChildConsumer, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
 use crate::replica::{ReadRole, Replica};
-use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferrals};
+use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferrals, TopicFences};
 
 /// A scan makes room for this many runs of records at once, which is enough for most pulls.
 const RESERVED_RUNS_MAX: usize = 64;
@@ -332,7 +332,7 @@ pub(crate) fn find(
         let is_shared = !search.kind.is_retries() && !read_policy.ignores_lanes();
         let lane_set = state.lanes.lane_set_of(group).filter(|_| is_shared);
         let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
-        let fences = if is_shared { state.fences.in_topic(base, topic) } else { Vec::new() };
+        let fences = if is_shared { state.fences.in_topic(base, topic) } else { TopicFences::default() };
         let classifier = MessageClassifier {
             state,
             group,
@@ -434,7 +434,7 @@ fn find_in_archive(
             filter: &Filter::All,
             read_policy: ReadPolicy::none(),
             lane_set: None,
-            fences: &[],
+            fences: TopicFences::none(),
             ..classifier
         };
         return scan(&QueueSearch { max_messages: 1, ..*search }, classifier, offsets, &mut source);
@@ -486,7 +486,7 @@ mod tests {
             filter: search.filter,
             read_policy: search.read_policy,
             lane_set: None,
-            fences: &[],
+            fences: TopicFences::none(),
         };
         super::scan(search, classifier, offsets, source)
     }

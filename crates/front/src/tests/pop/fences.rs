@@ -1,4 +1,4 @@
-//! Tests that the messages of a test lane stay out of production after that lane's rule is forgotten.
+//! Tests that the messages of a forgotten lane are neither lost nor, if they were a test, brought to production.
 
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
@@ -14,6 +14,12 @@ fn fences(f: &Fixture) -> usize {
     f.broker.context.broker.table_usages().iter().find(|usage| usage.label == "fences").unwrap().count
 }
 
+/// Ends a lane, and waits until its rule is forgotten.
+async fn forget(f: &Fixture, name: &str) {
+    change(f, name, &[(LANE_ENDED, "true")]).await.unwrap();
+    f.wait_until(|f| !f.state.lanes.all().iter().any(|set| set.lanes().any(|lane| lane == name))).await;
+}
+
 /// Lets the test lane consume these messages, and ends and deletes it.
 async fn run_test_lane(f: &Fixture, expected: &[&str]) {
     let mut tester = Puller::push(f, "B", "tester", &[("T", "*")]).await;
@@ -21,11 +27,10 @@ async fn run_test_lane(f: &Fixture, expected: &[&str]) {
     tester.commit("T", 4).await;
     f.wait_until(|f| f.state.offsets.get("B", "T", 0) == Some(4)).await;
     drop(tester);
-    change(f, "B", &[(LANE_ENDED, "true")]).await.unwrap();
-    f.wait_until(|f| !f.state.lanes.all().iter().any(|set| set.lanes().any(|lane| lane == "B"))).await;
+    forget(f, "B").await;
     f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
     delete(f, "B").await.unwrap();
-    assert_eq!(fences(f), 1);
+    assert!(fences(f) > 0);
 }
 
 async fn start_after_test_lane(others: &[(&str, &str)]) -> Fixture {
@@ -78,6 +83,8 @@ async fn later_canary_that_starts_at_the_first_message_gets_no_test_message() {
     change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "10%")]).await.unwrap();
     let mut canary = Puller::from_first(&f, "L", "canary").await;
     assert_eq!(canary.collect("%RETRY%L", 0, 2).await, ["paid", "coupon"]);
+    canary.pull("%RETRY%L", 2, 2500).await;
+    assert_eq!(fences(&f), 1, "the base group's offsets can be deleted after a rollback");
     f.stop().await;
 }
 
@@ -133,5 +140,50 @@ async fn fence_goes_with_its_base_group() {
     let f = start_after_test_lane(&[]).await;
     delete(&f, "G").await.unwrap();
     assert_eq!(fences(&f), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_gets_the_messages_of_a_forgotten_lane_that_a_later_lane_has_skipped() {
+    for (rule, of_later_lane, of_base) in [
+        ("100%", &[][..], &["paid", "refund", "coupon"][..]),
+        ("TAGS = 'refund'", &["paid", "coupon"], &["refund"]),
+    ] {
+        let f = start_lanes(&[("A", rule), ("L", "100%")]).await;
+        let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
+        assert_eq!(canary.pull("T", 1, 0).await.0, of_later_lane);
+        canary.commit("T", 4).await;
+        forget(&f, "A").await;
+        let mut adopter = Puller::push(&f, "G", "adopter", &[("T", "*")]).await;
+        assert_eq!(adopter.offset("T").await, 1);
+        assert_eq!(adopter.pull("T", 1, 0).await.0, of_base);
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_gets_what_a_canary_has_kept_from_a_test_lane_whichever_ends_first() {
+    for is_canary_first in [true, false] {
+        let f = start_lanes(&[("A", "100%"), TEST_LANE]).await;
+        if is_canary_first {
+            let _tester = Puller::push(&f, "B", "early", &[("T", "*")]).await;
+            forget(&f, "A").await;
+        }
+        run_test_lane(&f, &[]).await;
+        forget(&f, "A").await;
+        let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+        assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_of_another_queue_brings_no_test_message() {
+    let f = start_after_test_lane(&[]).await;
+    let topic = f.state.topics.get("T").unwrap();
+    let resets = f.broker.context.broker.resets();
+    resets.reset_group_offsets("G", &topic, Some(1), OffsetTarget::Time(0), true).await.unwrap();
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
     f.stop().await;
 }

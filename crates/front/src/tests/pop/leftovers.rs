@@ -437,6 +437,19 @@ async fn base_group_that_starts_at_a_time_gets_what_came_before_its_canary() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_time_counts_on_a_second_connection_unless_another_consumer_starts_elsewhere() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    let mut adopter = Puller::starting(&f, "G", "adopter", ConsumeFromWhere::Timestamp).await;
+    let _heartbeats = std::mem::replace(&mut adopter.client, f.client().await);
+    let from_end = Puller::push(&f, "G", "from-end", &[("T", "*")]).await;
+    assert_eq!(adopter.offset("T").await, 4);
+    drop(from_end);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").len() == 2).await;
+    assert_eq!(start_at(&mut adopter, 1).await, 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn later_start_time_takes_nothing_from_the_share_of_a_base_group() {
     let (f, _consumers) = start_topic_of_canary().await;
     let mut adopter = Puller::starting(&f, "G", "adopter", ConsumeFromWhere::Timestamp).await;
