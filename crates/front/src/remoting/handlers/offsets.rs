@@ -51,10 +51,13 @@ pub(crate) async fn query_consumer_offset(
     let wants_start = header.set_zero_if_not_found != Some(false);
     if wants_start && committed().is_none() {
         context.broker.begin_queried_topic(group, topic).await;
-    } else if wants_start {
+    } else if wants_start && let Some(offset) = committed() {
         let queue_id = header.queue_id.cast_unsigned();
         if context.broker.needs_start_time(connection, group, topic, queue_id) {
-            context.late_starts.expect_time(Starter { connection, topic, queue_id: header.queue_id }, group);
+            let starter = Starter { connection, topic, queue_id: header.queue_id };
+            context.late_starts.expect_time(starter, group);
+            // A consumer that has not registered yet may want the end instead.
+            context.late_starts.offer(starter, Some(LateStart { group: group.to_string(), offset }));
             return Err(no_offset());
         }
         context.broker.correct_guessed_start(connection, group, topic, queue_id).await;
@@ -206,6 +209,7 @@ pub(crate) async fn max_offset(
     context.leader_term()?;
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
     let starter = Starter { connection: channel.id, topic: &topic, queue_id };
+    context.late_starts.take_time_question(starter);
     let start = context.late_starts.take(starter).and_then(|LateStart { group, offset }| {
         let id = queue_id.cast_unsigned();
         // Once the consumer reads the queue, its query for the end has another purpose.
@@ -260,6 +264,7 @@ pub(crate) async fn search_offset(
     let topic = header.topic.to_string();
     let starter = Starter { connection: channel.id, topic: &topic, queue_id: header.queue_id };
     if let Some(group) = context.late_starts.take_time_question(starter) {
+        context.late_starts.offer(starter, None);
         context.broker.start_at_time(&group, &topic, header.timestamp).await?;
         if let Some(start) = context.broker.offsets().get(&group, &topic, queue_id) {
             context.broker.note_offset_query(channel.id, &topic, queue_id, start);

@@ -166,7 +166,7 @@ async fn base_group_gets_what_a_canary_has_kept_from_a_test_lane_whichever_ends_
     for is_canary_first in [true, false] {
         let f = start_lanes(&[("A", "100%"), TEST_LANE]).await;
         if is_canary_first {
-            let _tester = Puller::push(&f, "B", "early", &[("T", "*")]).await;
+            Puller::push(&f, "B", "early", &[("T", "*")]).await.commit("T", 4).await;
             forget(&f, "A").await;
         }
         run_test_lane(&f, &[]).await;

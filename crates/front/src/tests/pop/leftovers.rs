@@ -464,6 +464,10 @@ async fn later_start_time_takes_nothing_from_the_share_of_a_base_group() {
     })
     .await;
     f.client().await.store(&["share"]).await;
+    let mut unregistered = f.client().await;
+    let query = request_with(request::QUERY_CONSUMER_OFFSET, "consumerGroup=G topic=T queueId=0");
+    assert_eq!(unregistered.call(query).await.code, response::QUERY_NOT_FOUND);
+    assert_eq!(unregistered.query_queue_field(request::GET_MAX_OFFSET, "T", "offset").await, 4);
     assert_eq!(start_at(&mut adopter, i64::MAX / 2).await, 4);
     f.stop().await;
 }
