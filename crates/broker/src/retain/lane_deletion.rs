@@ -57,7 +57,7 @@ pub(super) async fn check_deletion(
     if state.groups.has(base) && retries.read(has_retries).await? {
         return Err(Error::ChangeRejected(format!(
             "the lane {name} is still handing its messages and retries back to {base}, so it cannot be \
-             deleted yet. To see the progress, run `raftmq group show {name}`"
+             deleted yet. To see the progress, or which of them wait for a subscriber, run `raftmq group show {name}`"
         )));
     }
     if state.groups.has(base) && lane_set.is_some() {

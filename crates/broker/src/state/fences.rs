@@ -16,9 +16,9 @@ use super::named::{Named, NamedTable};
 /// Says who gets the messages that the rule of a fence has selected.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Heir {
-    /// The lane has not read the topic.
+    /// The lane was a canary, or has not read the topic.
     BaseGroup,
-    /// The lane has dealt with them. They go to the base group only in the queues that a reset has replayed since.
+    /// The lane has had an expression, and has dealt with them. They go to the base group only in the queues that a reset has replayed since.
     Nobody { replayed_queues: BTreeSet<u32> },
 }
 

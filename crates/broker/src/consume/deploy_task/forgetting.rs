@@ -1,6 +1,6 @@
 //! Forgets the rules of lanes once their lane set has passed their messages, and leaves fences in the topics where it has not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftmq_message::topic::dlq_topic;
@@ -100,24 +100,26 @@ async fn put_up_fences<C: Connection>(
     Ok(())
 }
 
-/// Returns a fence for each topic in which a rule must not just vanish. Where a canary has read, its messages can only come again.
+/// Returns a fence for each topic that a rule's lane has tested, and for each in which a later rule would get its messages.
 fn fences_for<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     lane_set: &LaneSet,
     rule: &PastRule<'_>,
 ) -> Vec<Fence> {
+    let state = parts.replica.state();
     let base = &lane_set.base;
     let topics_of = |lane: &str| parts.topics_of(lane).into_iter().map(|topic| topic.name.clone());
-    let own: BTreeSet<_> = topics_of(rule.lane).collect();
-    let mut of_later: BTreeSet<_> =
-        lane_set.lanes().filter(|lane| *lane > rule.lane).flat_map(topics_of).collect();
-    let later_fences =
-        parts.replica.state().fences.of_base(base).into_iter().filter(|fence| *fence.lane > *rule.lane);
-    of_later.extend(later_fences.map(|fence| fence.topic.clone()));
-    let unread = of_later.difference(&own).map(|topic| Fence::new(base, topic, rule, Heir::BaseGroup));
-    let tested = own.iter().filter(|_| !rule.is_percentage);
-    let nobody = || Heir::Nobody { replayed_queues: BTreeSet::new() };
-    unread.chain(tested.map(|topic| Fence::new(base, topic, rule, nobody()))).collect()
+    let later_lanes = lane_set.lanes().filter(|lane| *lane > rule.lane);
+    let later_fences = state.fences.of_base(base).into_iter().filter(|fence| *fence.lane > *rule.lane);
+    let of_later = later_lanes.flat_map(topics_of).chain(later_fences.map(|fence| fence.topic.clone()));
+    let mut heirs: BTreeMap<_, _> = of_later.map(|topic| (topic, Heir::BaseGroup)).collect();
+    // A lane is given offsets in the topics of its base group, so only its filters tell what it has read.
+    let known = state.deployments.get(rule.lane).filter(|_| !rule.is_percentage);
+    let filters = known.iter().flat_map(|known| &known.filters);
+    for filter in filters.filter(|filter| state.topics.has(&filter.topic)) {
+        heirs.insert(filter.topic.clone(), Heir::Nobody { replayed_queues: BTreeSet::new() });
+    }
+    heirs.into_iter().map(|(topic, heir)| Fence::new(base, &topic, rule, heir)).collect()
 }
 
 /// Returns true if a member of the lane set can still meet the messages behind a fence without a reset.

@@ -25,7 +25,7 @@ async fn run_test_lane(f: &Fixture, expected: &[&str]) {
     let mut tester = Puller::push(f, "B", "tester", &[("T", "*")]).await;
     assert_eq!(tester.pull("T", 1, 0).await.0, expected);
     tester.commit("T", 4).await;
-    f.wait_until(|f| f.state.offsets.get("B", "T", 0) == Some(4)).await;
+    f.wait_until(|f| f.state.offsets.get("B", "T", 0) == Some(4) && f.state.deployments.has("B")).await;
     drop(tester);
     forget(f, "B").await;
     f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
@@ -183,6 +183,56 @@ async fn replay_of_another_queue_brings_no_test_message() {
     let topic = f.state.topics.get("T").unwrap();
     let resets = f.broker.context.broker.resets();
     resets.reset_group_offsets("G", &topic, Some(1), OffsetTarget::Time(0), true).await.unwrap();
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewound_base_group_gets_what_the_first_of_two_canaries_has_skipped() {
+    let f = start_lanes(&[("A", "100%"), ("L", "100%")]).await;
+    let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    let mut second = Puller::push(&f, "L", "second", &[("T", "paid")]).await;
+    let mut first = Puller::push(&f, "A", "first", &[("T", "paid")]).await;
+    assert_eq!(first.pull("T", 1, 0).await.0, ["paid"]);
+    for canary in [&mut first, &mut second] {
+        canary.commit("T", 4).await;
+    }
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(4)).await;
+    forget(&f, "A").await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.offset("T").await, 1);
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn test_lane_hides_nothing_in_a_topic_that_it_has_not_read() {
+    let f = start_lanes(&[TEST_LANE, ("L", "0%")]).await;
+    let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    let _tester = Puller::push(&f, "B", "tester", &[("U", "*")]).await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "*")]).await;
+    canary.commit("T", 4).await;
+    f.wait_until(|f| ["G", "B"].iter().all(|group| f.state.offsets.get(group, "T", 0) == Some(4))).await;
+    drop(canary);
+    forget(&f, "L").await;
+    forget(&f, "B").await;
+    f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_of_its_offsets_lets_no_message_of_a_test_lane_out() {
+    let f = start_lanes(&[TEST_LANE]).await;
+    let mut tester = Puller::push(&f, "B", "tester", &[("T", "*")]).await;
+    tester.commit("T", 4).await;
+    f.wait_until(|f| f.state.deployments.has("B")).await;
+    drop(tester);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
+    f.broker.context.broker.delete_offsets("B", &f.state.topics.get("T").unwrap()).await.unwrap();
+    forget(&f, "B").await;
     let mut adopter = Puller::from_first(&f, "G", "adopter").await;
     assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
     f.stop().await;
