@@ -14,7 +14,7 @@ use crate::leader::{Leadership, in_time};
 use crate::queue::queues::QueueLookup;
 use crate::queue::retry_names::is_retry_queue;
 use crate::queue::starts::{Newcomer, Start};
-use crate::state::{AwaitedReader, Named, NamedCommand, OffsetCommit, ReaderKey, Topic};
+use crate::state::{AwaitedReader, Deployment, Named, NamedCommand, OffsetCommit, ReaderKey, Topic};
 
 /// The queues of one topic in which a consumer group needs its first offsets.
 #[derive(Clone)]
@@ -50,6 +50,10 @@ impl<C: Connection> Broker<C> {
         let begin_all = async {
             for group in groups.iter().filter(|group| self.can_begin(group)) {
                 let topics = self.clients.subscribed_topics(group);
+                // A test's consumer can be gone before the deploy task's next round.
+                if topics.iter().any(|topic| self.is_new_to_lane(group, topic)) {
+                    self.clients.announce_disagreement();
+                }
                 let beginnings = topics.iter().filter_map(|topic| self.beginning(group, topic));
                 let (mut unstored, due): (Vec<_>, _) =
                     beginnings.partition(|beginning| self.may_keep_offsets(group, beginning));
@@ -150,6 +154,15 @@ impl<C: Connection> Broker<C> {
     fn add_subscriber(&self, reader: ReaderKey<'_>, since: u64) -> NamedCommand<AwaitedReader> {
         let arrived_ms = Some(self.replica.group().clock().now_ms());
         AwaitedReader { name: reader.name(), since, arrived_ms }.into_addition()
+    }
+
+    /// Returns true if a consumer group is a lane, and the log has none of its filters for a topic.
+    fn is_new_to_lane(&self, group: &str, topic: &str) -> bool {
+        let state = self.replica.state();
+        let has_topic = |known: Arc<Deployment>| known.filters.iter().any(|filter| filter.topic == topic);
+        state.groups.is_lane(group)
+            && !is_retry_queue(topic)
+            && !state.deployments.get(group).is_some_and(has_topic)
     }
 
     fn can_begin(&self, group: &str) -> bool {

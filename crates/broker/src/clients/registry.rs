@@ -72,9 +72,13 @@ impl<C: Connection> ClientRegistry<C> {
         std::mem::take(&mut self.tables.lock().resubscribed)
     }
 
-    /// Waits until a consumer has brought subscriptions that differ from those of the others in its consumer group.
+    /// Waits until a consumer has brought subscriptions that differ from those of the others in its consumer group or lane set.
     pub(crate) async fn next_disagreement(&self) {
         self.disagreement.notified().await;
+    }
+
+    pub(crate) fn announce_disagreement(&self) {
+        self.disagreement.notify_one();
     }
 
     /// Adds or renews a member of a producer group.

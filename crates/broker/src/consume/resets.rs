@@ -556,11 +556,20 @@ impl OffsetResetter {
     /// Deletes the offsets that a group has in one topic, together with its retries and deferred messages of that topic.
     pub(crate) async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<(), Error> {
         self.replica.require_feature_level(DEPLOYMENT_FEATURE_LEVEL, "the deletion of offsets").await?;
+        let mut leadership = Leadership::current(&self.replica)?;
+        // What a lane has handed back is deleted too, so a later start at the first message has to find it in the topic.
+        let first = |queue_id| OffsetCommit {
+            group: group.to_owned(),
+            topic: topic.name.clone(),
+            queue_id,
+            offset: 0,
+        };
+        let replays: Vec<_> = (0..topic.read_queues).map(first).collect();
+        Box::pin(open_fences(self.replica.state(), &leadership, &replays)).await?;
         // A running lane may still read the topic, so it keeps its messages.
         for name in [group.to_owned()].into_iter().chain(self.owing_lanes(group)) {
             self.reset_one_group(&name, topic, None, OffsetTarget::End, Movement::Any).await?;
         }
-        let mut leadership = Leadership::current(&self.replica)?;
         let lock = leadership.lock_commits().await;
         forget_starts(self.replica.state(), &lock, group, Some(&topic.name)).await?;
         let command = OffsetCommand::ForgetTopic { group: group.to_owned(), topic: topic.name.clone() };

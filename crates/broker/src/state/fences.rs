@@ -18,7 +18,7 @@ use super::named::{Named, NamedTable};
 pub(crate) enum Heir {
     /// The lane was a canary, or has not read the topic.
     BaseGroup,
-    /// The lane has had an expression, and has dealt with them. They go to the base group only in the queues that a reset has replayed since.
+    /// The lane has had an expression, and has dealt with them. They go to the base group only in the queues that an operator has replayed since.
     Nobody { replayed_queues: BTreeSet<u32> },
 }
 

@@ -237,3 +237,18 @@ async fn deletion_of_its_offsets_lets_no_message_of_a_test_lane_out() {
     assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_of_the_offsets_of_a_base_group_hides_nothing_that_a_lane_has_handed_back() {
+    let f = start_lanes(&[TEST_LANE]).await;
+    let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    let tester = Puller::push(&f, "B", "tester", &[("T", "*")]).await;
+    f.wait_until(|f| f.state.deployments.has("B")).await;
+    drop(tester);
+    forget(&f, "B").await;
+    assert_eq!(f.state.deferred.count_of("G"), 1);
+    f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    f.stop().await;
+}
