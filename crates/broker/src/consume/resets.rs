@@ -13,7 +13,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
-use crate::consume::fences::open_fences;
+use crate::consume::fences::{open_fences, open_fences_with_leftovers};
 use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
@@ -557,15 +557,7 @@ impl OffsetResetter {
     pub(crate) async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<(), Error> {
         self.replica.require_feature_level(DEPLOYMENT_FEATURE_LEVEL, "the deletion of offsets").await?;
         let mut leadership = Leadership::current(&self.replica)?;
-        // What a lane has handed back is deleted too, so a later start at the first message has to find it in the topic.
-        let first = |queue_id| OffsetCommit {
-            group: group.to_owned(),
-            topic: topic.name.clone(),
-            queue_id,
-            offset: 0,
-        };
-        let replays: Vec<_> = (0..topic.read_queues).map(first).collect();
-        Box::pin(open_fences(self.replica.state(), &leadership, &replays)).await?;
+        Box::pin(open_fences_with_leftovers(self.replica.state(), &leadership, group, topic)).await?;
         // A running lane may still read the topic, so it keeps its messages.
         for name in [group.to_owned()].into_iter().chain(self.owing_lanes(group)) {
             self.reset_one_group(&name, topic, None, OffsetTarget::End, Movement::Any).await?;

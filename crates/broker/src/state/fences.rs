@@ -19,7 +19,11 @@ pub(crate) enum Heir {
     /// The lane was a canary, or has not read the topic.
     BaseGroup,
     /// The lane has had an expression, and has dealt with them. They go to the base group only in the queues that an operator has replayed since.
-    Nobody { replayed_queues: BTreeSet<u32> },
+    Nobody {
+        replayed_queues: BTreeSet<u32>,
+        /// True if the base group may have been handed some of them as deferred or undecided messages.
+        has_leftovers: bool,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -99,7 +103,7 @@ impl TopicFences {
         };
         match &fence.heir {
             Heir::BaseGroup => Some(&fence.base),
-            Heir::Nobody { replayed_queues } => {
+            Heir::Nobody { replayed_queues, .. } => {
                 replayed_queues.contains(&record.queue_id().cast_unsigned()).then_some(&fence.base)
             }
         }

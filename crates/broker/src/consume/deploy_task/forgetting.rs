@@ -113,11 +113,16 @@ fn fences_for<C: Connection>(
     let later_fences = state.fences.of_base(base).into_iter().filter(|fence| *fence.lane > *rule.lane);
     let of_later = later_lanes.flat_map(topics_of).chain(later_fences.map(|fence| fence.topic.clone()));
     let mut heirs: BTreeMap<_, _> = of_later.map(|topic| (topic, Heir::BaseGroup)).collect();
+    let sets = [Mark::Deferred, Mark::Undecided]
+        .into_iter()
+        .flat_map(|mark| state.deferred.marked(mark).of_group(base));
+    let marked: BTreeSet<_> = sets.map(|(queue, _)| queue.topic).collect();
     // A lane is given offsets in the topics of its base group, so only its filters tell what it has read.
     let known = state.deployments.get(rule.lane).filter(|_| !rule.is_percentage);
     let filters = known.iter().flat_map(|known| &known.filters);
     for filter in filters.filter(|filter| state.topics.has(&filter.topic)) {
-        heirs.insert(filter.topic.clone(), Heir::Nobody { replayed_queues: BTreeSet::new() });
+        let has_leftovers = marked.contains(&filter.topic);
+        heirs.insert(filter.topic.clone(), Heir::Nobody { replayed_queues: BTreeSet::new(), has_leftovers });
     }
     heirs.into_iter().map(|(topic, heir)| Fence::new(base, &topic, rule, heir)).collect()
 }

@@ -84,7 +84,16 @@ async fn later_canary_that_starts_at_the_first_message_gets_no_test_message() {
     let mut canary = Puller::from_first(&f, "L", "canary").await;
     assert_eq!(canary.collect("%RETRY%L", 0, 2).await, ["paid", "coupon"]);
     canary.pull("%RETRY%L", 2, 2500).await;
-    assert_eq!(fences(&f), 1, "the base group's offsets can be deleted after a rollback");
+    canary.commit("%RETRY%L", 2).await;
+    drop(canary);
+    forget(&f, "L").await;
+    f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(
+        adopter.pull("T", 1, 0).await.0,
+        ["paid", "coupon"],
+        "nor does the base group after a rollback"
+    );
     f.stop().await;
 }
 
