@@ -1,13 +1,14 @@
 //! Opens and removes [fences](crate::state::Fence).
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_raft::Purpose;
 
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
-use crate::state::{Fence, Fences, Heir, Named, NamedCommand, OffsetCommit, State, Topic};
+use crate::limits::FENCES_MAX;
+use crate::replica::Replica;
+use crate::state::{Fence, Fences, Heir, Named, NamedCommand, OffsetCommit, State};
 
 /// Gives a base group the messages behind its fences in the queues that it is about to replay, because a replay repeats all the
 /// messages that it announces.
@@ -18,35 +19,40 @@ pub(super) async fn open_fences(
 ) -> Result<(), Error> {
     for of_topic in resets.chunk_by(|one, next| one.topic == next.topic) {
         let fences = state.fences.in_topic(&of_topic[0].group, &of_topic[0].topic);
-        let queue_ids = of_topic.iter().map(|reset| reset.queue_id).collect();
-        for fence in fences.iter().collect::<Vec<_>>() {
-            open(leadership, fence, &queue_ids).await?;
+        for mut fence in fences.iter().cloned().collect::<Vec<_>>() {
+            let Heir::Nobody { replayed_queues } = &mut fence.heir else { continue };
+            replayed_queues.extend(of_topic.iter().map(|reset| reset.queue_id));
+            write(leadership, &NamedCommand::Put(fence)).await?;
         }
     }
     Ok(())
 }
 
-/// Prepares the deletion of a base group's offsets in a topic. What its lanes have handed back is deleted with them, so a later
-/// start at the first message has to find that in the topic.
-pub(super) async fn open_fences_with_leftovers(
-    state: &State,
+/// Opens the fences of a base group whose offsets in a topic are about to be deleted, and those that its ended lanes are yet to
+/// leave. What these lanes have not finished is deleted too, so a later start at the first message has to find it in the topic.
+pub(super) async fn open_all_fences(
+    replica: &Replica,
     leadership: &Leadership,
     base: &str,
-    topic: &Topic,
+    topic: &str,
 ) -> Result<(), Error> {
-    let fences = state.fences.in_topic(base, &topic.name);
-    let has_leftovers = |fence: &&Fence| matches!(fence.heir, Heir::Nobody { has_leftovers: true, .. });
-    for fence in fences.iter().filter(has_leftovers).collect::<Vec<_>>() {
-        open(leadership, fence, &(0..topic.read_queues).collect()).await?;
+    let state = replica.state();
+    let lane_set = state.lanes.lane_set_of(base).filter(|lane_set| lane_set.base == base);
+    if let Some(lane_set) = lane_set.filter(|_| replica.group().feature_level() >= Fence::FEATURE_LEVEL) {
+        for rule in lane_set.rules_before(u64::MAX) {
+            if !rule.is_percentage && lane_set.end_of(rule.lane).is_some() {
+                let value = Fence::new(base, topic, &rule, Heir::BaseGroup);
+                write(leadership, &NamedCommand::Add { value, max: FENCES_MAX as u32 }).await?;
+            }
+        }
+    }
+    for mut fence in state.fences.in_topic(base, topic).iter().cloned().collect::<Vec<_>>() {
+        if matches!(fence.heir, Heir::Nobody { .. }) {
+            fence.heir = Heir::BaseGroup;
+            write(leadership, &NamedCommand::Put(fence)).await?;
+        }
     }
     Ok(())
-}
-
-async fn open(leadership: &Leadership, fence: &Fence, queue_ids: &BTreeSet<u32>) -> Result<(), Error> {
-    let mut fence = fence.clone();
-    let Heir::Nobody { replayed_queues, .. } = &mut fence.heir else { return Ok(()) };
-    replayed_queues.extend(queue_ids);
-    write(leadership, &NamedCommand::Put(fence)).await
 }
 
 pub(crate) async fn remove_fences(leadership: &Leadership, fences: Vec<Arc<Fence>>) -> Result<(), Error> {

@@ -13,7 +13,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
-use crate::consume::fences::{open_fences, open_fences_with_leftovers};
+use crate::consume::fences::{open_all_fences, open_fences};
 use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
@@ -557,7 +557,7 @@ impl OffsetResetter {
     pub(crate) async fn delete_offsets(&self, group: &str, topic: &Topic) -> Result<(), Error> {
         self.replica.require_feature_level(DEPLOYMENT_FEATURE_LEVEL, "the deletion of offsets").await?;
         let mut leadership = Leadership::current(&self.replica)?;
-        Box::pin(open_fences_with_leftovers(self.replica.state(), &leadership, group, topic)).await?;
+        Box::pin(open_all_fences(&self.replica, &leadership, group, &topic.name)).await?;
         // A running lane may still read the topic, so it keeps its messages.
         for name in [group.to_owned()].into_iter().chain(self.owing_lanes(group)) {
             self.reset_one_group(&name, topic, None, OffsetTarget::End, Movement::Any).await?;

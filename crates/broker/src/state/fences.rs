@@ -16,14 +16,10 @@ use super::named::{Named, NamedTable};
 /// Says who gets the messages that the rule of a fence has selected.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Heir {
-    /// The lane was a canary, or has not read the topic.
+    /// The lane was a canary or has not read the topic, or the base group's offsets have been deleted.
     BaseGroup,
     /// The lane has had an expression, and has dealt with them. They go to the base group only in the queues that an operator has replayed since.
-    Nobody {
-        replayed_queues: BTreeSet<u32>,
-        /// True if the base group may have been handed some of them as deferred or undecided messages.
-        has_leftovers: bool,
-    },
+    Nobody { replayed_queues: BTreeSet<u32> },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,7 +99,7 @@ impl TopicFences {
         };
         match &fence.heir {
             Heir::BaseGroup => Some(&fence.base),
-            Heir::Nobody { replayed_queues, .. } => {
+            Heir::Nobody { replayed_queues } => {
                 replayed_queues.contains(&record.queue_id().cast_unsigned()).then_some(&fence.base)
             }
         }

@@ -440,10 +440,7 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("fence deleted", change::<Fences>(NamedCommand::Delete { name: "g t l 4".into() })),
         (
             "fence put",
-            change::<Fences>(NamedCommand::Put(sample_fence(Heir::Nobody {
-                replayed_queues: [2].into(),
-                has_leftovers: true,
-            }))),
+            change::<Fences>(NamedCommand::Put(sample_fence(Heir::Nobody { replayed_queues: [2].into() }))),
         ),
         (
             "level recall added",

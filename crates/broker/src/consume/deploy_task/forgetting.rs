@@ -84,11 +84,11 @@ async fn put_up_fences<C: Connection>(
     }
     let rules = lane_set.rules_before(before);
     for fence in rules.iter().flat_map(|rule| fences_for(parts, lane_set, rule)).collect::<Vec<_>>() {
-        if !is_needed(parts, &fence).await? {
+        let fences = &parts.replica.state().fences;
+        if fences.has(fence.name()) || !is_needed(parts, &fence).await? {
             continue;
         }
-        let fences = &parts.replica.state().fences;
-        if fences.count() >= FENCES_MAX && !fences.has(fence.name()) {
+        if fences.count() >= FENCES_MAX {
             return Err(Error::ChangeRejected(format!(
                 "cannot forget a lane's rule, because the broker group has {FENCES_MAX} fences, which is the \
                  limit: wait until their messages expire, or delete their topics"
@@ -113,16 +113,11 @@ fn fences_for<C: Connection>(
     let later_fences = state.fences.of_base(base).into_iter().filter(|fence| *fence.lane > *rule.lane);
     let of_later = later_lanes.flat_map(topics_of).chain(later_fences.map(|fence| fence.topic.clone()));
     let mut heirs: BTreeMap<_, _> = of_later.map(|topic| (topic, Heir::BaseGroup)).collect();
-    let sets = [Mark::Deferred, Mark::Undecided]
-        .into_iter()
-        .flat_map(|mark| state.deferred.marked(mark).of_group(base));
-    let marked: BTreeSet<_> = sets.map(|(queue, _)| queue.topic).collect();
     // A lane is given offsets in the topics of its base group, so only its filters tell what it has read.
     let known = state.deployments.get(rule.lane).filter(|_| !rule.is_percentage);
     let filters = known.iter().flat_map(|known| &known.filters);
     for filter in filters.filter(|filter| state.topics.has(&filter.topic)) {
-        let has_leftovers = marked.contains(&filter.topic);
-        heirs.insert(filter.topic.clone(), Heir::Nobody { replayed_queues: BTreeSet::new(), has_leftovers });
+        heirs.insert(filter.topic.clone(), Heir::Nobody { replayed_queues: BTreeSet::new() });
     }
     heirs.into_iter().map(|(topic, heir)| Fence::new(base, &topic, rule, heir)).collect()
 }

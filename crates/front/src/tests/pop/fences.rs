@@ -84,16 +84,7 @@ async fn later_canary_that_starts_at_the_first_message_gets_no_test_message() {
     let mut canary = Puller::from_first(&f, "L", "canary").await;
     assert_eq!(canary.collect("%RETRY%L", 0, 2).await, ["paid", "coupon"]);
     canary.pull("%RETRY%L", 2, 2500).await;
-    canary.commit("%RETRY%L", 2).await;
-    drop(canary);
-    forget(&f, "L").await;
-    f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
-    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
-    assert_eq!(
-        adopter.pull("T", 1, 0).await.0,
-        ["paid", "coupon"],
-        "nor does the base group after a rollback"
-    );
+    assert_eq!(fences(&f), 1, "the base group's offsets can be deleted after a rollback");
     f.stop().await;
 }
 
@@ -248,16 +239,22 @@ async fn deletion_of_its_offsets_lets_no_message_of_a_test_lane_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_of_the_offsets_of_a_base_group_hides_nothing_that_a_lane_has_handed_back() {
-    let f = start_lanes(&[TEST_LANE]).await;
-    let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
-    let tester = Puller::push(&f, "B", "tester", &[("T", "*")]).await;
-    f.wait_until(|f| f.state.deployments.has("B")).await;
-    drop(tester);
-    forget(&f, "B").await;
-    assert_eq!(f.state.deferred.count_of("G"), 1);
-    f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
-    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
-    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
-    f.stop().await;
+async fn deletion_of_the_offsets_of_a_base_group_hides_nothing_that_a_lane_has_not_finished() {
+    for is_forgotten_first in [true, false] {
+        let f = start_lanes(&[TEST_LANE]).await;
+        let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+        let tester = Puller::push(&f, "B", "tester", &[("T", "*")]).await;
+        f.wait_until(|f| f.state.deployments.has("B") && f.state.offsets.has_begun("B", "T")).await;
+        drop(tester);
+        change(&f, "B", &[(LANE_ENDED, "true")]).await.unwrap();
+        if is_forgotten_first {
+            forget(&f, "B").await;
+            assert_eq!(f.state.deferred.count_of("G"), 1);
+        }
+        f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
+        forget(&f, "B").await;
+        let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+        assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+        f.stop().await;
+    }
 }
