@@ -235,12 +235,10 @@ fn every_operation_answers_as_the_description_says() {
     call("POST /archive/take-over", json!({}), 404);
 
     call("PUT /brokers/broker-a/members/4", json!({ "role": "learner" }), 200);
-    assert!(
-        call("GET /brokers/broker-a", none(), 200)["pending_changes"][0]
-            .as_str()
-            .unwrap()
-            .contains("Node 4 has not joined")
-    );
+    wait_until("the pending change", || {
+        let broker = call("GET /brokers/broker-a", none(), 200);
+        broker["pending_changes"][0].as_str().is_some_and(|text| text.contains("Node 4 has not joined"))
+    });
     for broker in ["broker-a", "broker-b"] {
         call(&format!("PUT /brokers/{broker}/leader"), json!({ "node": 2 }), 200);
     }

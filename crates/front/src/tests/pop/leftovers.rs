@@ -273,7 +273,9 @@ async fn base_group_that_has_stopped_during_a_deployment_gets_what_a_later_lane_
         .await;
     start_lane(&f, "100%").await;
     let _canary = run_canary(&f).await;
-    require_refund_for_base(&f).await;
+    // All filters of G have departed, so the deploy task passes the messages in its place.
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(4)).await;
+    require_bypassed_refund_for_base(&f).await;
     f.stop().await;
 }
 
