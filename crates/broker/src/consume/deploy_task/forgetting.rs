@@ -142,7 +142,9 @@ async fn is_needed<C: Connection>(parts: &DeployTaskParts<'_, C>, fence: &Fence)
             return Ok(true);
         }
     }
-    Ok(false)
+    // A deletion of offsets begins with a reset to the end, and can have ended since the offsets were read.
+    let is_reset = state.offsets.pending_reset(base, topic, 0).is_some() && !parts.reads(base, topic);
+    Ok(is_reset || !state.offsets.has_begun(base, topic))
 }
 
 /// Goes round the fences, and removes those that are no longer needed.
