@@ -5,9 +5,11 @@ use std::sync::Arc;
 use raftmq_message::topic::dlq_topic;
 
 use crate::clients::SubscriptionLookup;
-use crate::consume::owed::{Backlog, Retries, topics_of};
+use crate::consume::owed::{Backlog, Retries, is_bound, is_reached, topics_of};
 use crate::error::Error;
-use crate::state::State;
+use crate::queue::retry_names::is_retry_queue;
+use crate::replica::Replica;
+use crate::state::{LaneSet, State};
 
 /// Checks that the deletion of a consumer group leaves no message of a lane without an owner.
 pub(super) async fn check_deletion(
@@ -60,11 +62,34 @@ pub(super) async fn check_deletion(
              deleted yet. To see the progress, or which of them wait for a subscriber, run `raftmq group show {name}`"
         )));
     }
-    if state.groups.has(base) && lane_set.is_some() {
+    if let Some(lane_set) = lane_set.filter(|_| state.groups.has(base)) {
+        let lane_name = name.to_owned();
+        let behind =
+            retries.read(move |retries| member_behind(&retries.replica, &lane_set, &lane_name)).await?;
+        let remedy = match behind {
+            Some(member) if member == base => format!("{base} is behind, so try again when it has caught up"),
+            Some(member) => format!("{member} is behind, so let that lane catch up, or end it too"),
+            None => "try again when they have caught up".to_owned(),
+        };
         return Err(Error::ChangeRejected(format!(
             "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
-             messages from before this lane's end: try again when they have caught up"
+             messages from before this lane's end: {remedy}"
         )));
     }
     Ok(())
+}
+
+/// Returns the base group or a running lane, if it has not consumed a message from before the end of `lane`. May block on the disk.
+fn member_behind(replica: &Replica, lane_set: &LaneSet, lane: &str) -> Result<Option<String>, Error> {
+    let Some(end) = lane_set.end_of(lane) else { return Ok(None) };
+    for member in lane_set.members().filter(|member| lane_set.end_of(member).is_none()) {
+        let topics = topics_of(replica, member);
+        for topic in topics.iter().filter(|topic| !is_retry_queue(topic) && !is_bound(replica, member, topic))
+        {
+            if !is_reached(replica, Some(member), topic, end)? {
+                return Ok(Some(member.to_owned()));
+            }
+        }
+    }
+    Ok(None)
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::topic::dlq_topic;
-use raftmq_store::StoreError;
 
 use crate::clients::readers::Protocol;
 use crate::clients::{ClientRegistry, Connection};
 use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
-use crate::consume::owed::{Retries, is_bound, topics_of};
+use crate::consume::owed::{Retries, is_bound, is_reached, topics_of};
 use crate::consume::pop::PopService;
 use crate::consume::resets::OffsetResetter;
 use crate::counters::traffic::Traffic;
@@ -18,7 +17,6 @@ use crate::error::Error;
 use crate::leader::Leadership;
 use crate::metadata::ConsumerGroupRegistry;
 use crate::queue::queues::QueueLookup;
-use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
 use crate::state::{OffsetCommit, Topic};
@@ -74,7 +72,6 @@ impl<C: Connection> DeployTaskParts<'_, C> {
         self.is_reached(None, topic, physical_offset).await
     }
 
-    /// Returns true if each message of a topic before a physical offset has expired, or has been consumed by `group`.
     async fn is_reached(
         &self,
         group: Option<String>,
@@ -82,19 +79,8 @@ impl<C: Connection> DeployTaskParts<'_, C> {
         physical_offset: u64,
     ) -> Result<bool, Error> {
         let topic = topic.to_owned();
-        let read = move |replica: &Replica| {
-            let queues = replica.state().topics.get(&topic).map(|topic| topic.read_queues);
-            for queue_id in 0..queues.unwrap_or_else(|| replica.is_light_queue(&topic).into()) {
-                let queue = QueueReader::new(replica, &topic, queue_id);
-                let committed =
-                    group.as_ref().and_then(|group| replica.state().offsets.get(group, &topic, queue_id));
-                if committed.unwrap_or(0).max(queue.unexpired().start) < queue.offset_from(physical_offset)? {
-                    return Ok(false);
-                }
-            }
-            Ok(replica.store().dispatched_physical_offset() >= physical_offset)
-        };
-        self.replica.read(read).await?.map_err(|error: StoreError| error.into())
+        let read = move |replica: &Replica| is_reached(replica, group.as_deref(), &topic, physical_offset);
+        Ok(self.replica.read(read).await??)
     }
 
     /// Like [`Self::has_passed`], for a consumer group and those members of its lane set that have begun the topic.

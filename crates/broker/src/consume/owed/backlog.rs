@@ -7,7 +7,7 @@ use raftmq_archive::optional;
 use raftmq_message::RecordView;
 use raftmq_message::record::store_timestamp_ms;
 use raftmq_message::topic::retry_topic;
-use raftmq_store::{ConsumeQueue, Unit};
+use raftmq_store::{ConsumeQueue, StoreError, Unit};
 
 use super::children::is_bound;
 use crate::queue::kind::QueueKind;
@@ -228,6 +228,25 @@ pub(crate) fn topics_of(replica: &Replica, group: &str) -> BTreeSet<String> {
         .chain(deferred)
         .chain(used_retry_topic(replica, group))
         .collect()
+}
+
+/// Returns true if each message of a topic before a physical offset has expired, or has been consumed by `group`. May block on
+/// the disk.
+pub(crate) fn is_reached(
+    replica: &Replica,
+    group: Option<&str>,
+    topic: &str,
+    physical_offset: u64,
+) -> Result<bool, StoreError> {
+    let queues = replica.state().topics.get(topic).map(|topic| topic.read_queues);
+    for queue_id in 0..queues.unwrap_or_else(|| replica.is_light_queue(topic).into()) {
+        let queue = QueueReader::new(replica, topic, queue_id);
+        let committed = group.and_then(|group| replica.state().offsets.get(group, topic, queue_id));
+        if committed.unwrap_or(0).max(queue.unexpired().start) < queue.offset_from(physical_offset)? {
+            return Ok(false);
+        }
+    }
+    Ok(replica.store().dispatched_physical_offset() >= physical_offset)
 }
 
 /// Calls `visit` with each group, each of its [topics](topics_of), and its backlogs there. These include the

@@ -29,7 +29,7 @@ mod retries;
 mod routing;
 
 pub use backlog::Backlog;
-pub(crate) use backlog::{for_each_topic, topics_of};
+pub(crate) use backlog::{for_each_topic, is_reached, topics_of};
 pub use children::{ChildBacklog, LiteLag, child_backlogs, is_bound, is_owed};
 pub(crate) use claimed::for_each_claim;
 pub(crate) use consume_state::newest_copy_at;
