@@ -32,6 +32,7 @@ pub use broadcast_places::ForgetfulConsumer;
 pub use consuming::OffsetCopy;
 pub use lane_sets::LaneLag;
 pub use other_consumers::{ConsumerReport, OtherReaders};
+pub use starts::StoredStart;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

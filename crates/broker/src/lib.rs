@@ -49,7 +49,7 @@ mod tests;
 
 pub use broker::{
     BroadcastReader, Broker, BrokerSettings, BrokerTask, ConsumerReport, ForgetfulConsumer,
-    HandedOverMessage, LaneLag, OffsetCopy, OtherReaders, SENDS_IN_PROGRESS_TIME,
+    HandedOverMessage, LaneLag, OffsetCopy, OtherReaders, SENDS_IN_PROGRESS_TIME, StoredStart,
 };
 pub use consume::reader_list::{ReaderDigests, ReaderList};
 pub use error::{ChildError, Error, LimitReached, NotServing};

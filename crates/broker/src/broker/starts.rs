@@ -28,6 +28,15 @@ struct Beginning {
     gets_last_message: bool,
 }
 
+/// Says whether a consumer can be told the offset that its consumer group has in a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum StoredStart {
+    Holds,
+    /// The offset is only a guess, and the consumer starts at a time. It tells that time only if it is given no offset.
+    NeedsTime,
+}
+
 impl<C: Connection> Broker<C> {
     /// Returns where a consumer group starts in a queue in which it has no offset, or `None` if the consumer is free to choose. A
     /// queue that cannot be read is owed whole. May block on the disk.
@@ -79,20 +88,26 @@ impl<C: Connection> Broker<C> {
 
     /// Replaces a guessed start before a consumer that starts at the first message learns its offset, so that it gets the queue in
     /// order. After a failure, the deploy task rewinds it.
-    pub async fn correct_guessed_start(&self, connection: u64, group: &str, topic: &str, queue_id: u32) {
-        if self.start_instead_of_guess(connection, group, topic, queue_id)
-            == Some(ConsumeFromWhere::FirstOffset)
-            && let Some(topic) = self.replica.state().topics.get(topic)
-        {
-            let rewind = self.resets.rewind_guessed_start(group, &topic, Some(queue_id.cast_signed()), 0);
-            note_failure(group, Box::pin(rewind).await);
+    pub async fn correct_guessed_start(
+        &self,
+        connection: u64,
+        group: &str,
+        topic: &str,
+        queue_id: u32,
+    ) -> StoredStart {
+        let state = self.replica.state();
+        if !state.deferred.bypasses.is_guessed(group, topic, queue_id) {
+            return StoredStart::Holds;
         }
-    }
-
-    /// Returns true if a consumer starts at a time, and its offset in a queue is only a guess. Such a consumer tells its time only
-    /// if it is given no offset.
-    pub fn needs_start_time(&self, connection: u64, group: &str, topic: &str, queue_id: u32) -> bool {
-        self.start_instead_of_guess(connection, group, topic, queue_id) == Some(ConsumeFromWhere::Timestamp)
+        match (self.clients.start_of_member(group, connection, topic), state.topics.get(topic)) {
+            (Some(ConsumeFromWhere::Timestamp), _) => return StoredStart::NeedsTime,
+            (Some(ConsumeFromWhere::FirstOffset), Some(topic)) => {
+                let rewind = self.resets.rewind_guessed_start(group, &topic, Some(queue_id.cast_signed()), 0);
+                note_failure(group, Box::pin(rewind).await);
+            }
+            _ => {}
+        }
+        StoredStart::Holds
     }
 
     /// Replaces a guessed start with a consumer's time, if that is earlier. It does so in all queues, because other consumers
@@ -103,18 +118,6 @@ impl<C: Connection> Broker<C> {
     pub async fn start_at_time(&self, group: &str, topic: &str, time_ms: i64) -> Result<(), Error> {
         let Some(topic) = self.replica.state().topics.get(topic) else { return Ok(()) };
         Box::pin(self.resets.rewind_guessed_start(group, &topic, None, time_ms)).await
-    }
-
-    /// Returns the start that a consumer has declared, if its consumer group's start in a queue is only a guess.
-    fn start_instead_of_guess(
-        &self,
-        connection: u64,
-        group: &str,
-        topic: &str,
-        queue_id: u32,
-    ) -> Option<ConsumeFromWhere> {
-        let is_guessed = self.replica.state().deferred.bypasses.is_guessed(group, topic, queue_id);
-        is_guessed.then(|| self.clients.start_of_member(group, connection, topic))?
     }
 
     /// Awaits the former readers of recreated topics, so that their lag counts while they are stopped.

@@ -58,6 +58,8 @@ struct Answer {
 pub(crate) struct LateStart {
     pub(crate) group: String,
     pub(crate) offset: u64,
+    /// True if the start is a guess, which the consumer's next search for a time replaces.
+    pub(crate) awaits_time: bool,
 }
 
 /// A connection's recent seeks in one queue. Java asks for the queue's start and then for its end before each. These queries name
@@ -81,8 +83,6 @@ struct WaitingStart {
 pub(crate) struct LateStarts {
     /// The connections that have asked for an offset. An entry is `None` if there is no start to take.
     offers: Mutex<RecentMap<u64, Option<LateStart>, STARTS_MAX>>,
-    /// The consumer group that was given no offset, so that its consumer would ask for its time next.
-    time_questions: Mutex<RecentMap<u64, Option<String>, STARTS_MAX>>,
     /// The ends of queues that clients were told.
     ends: Mutex<RecentMap<u64, (), STARTS_MAX>>,
     seeks: Mutex<RecentMap<u64, Option<Seeks>, STARTS_MAX>>,
@@ -113,24 +113,20 @@ impl LateStarts {
 
     /// Returns the start that can take the place of the queue's end in one answer.
     pub(crate) fn take(&self, starter: Starter<'_>) -> Option<LateStart> {
+        self.take_if(starter, |_| true)
+    }
+
+    /// Returns the start that a search for a time replaces. Any other offer stays.
+    pub(crate) fn take_guess(&self, starter: Starter<'_>) -> Option<LateStart> {
+        self.take_if(starter, |start| start.awaits_time)
+    }
+
+    fn take_if(&self, starter: Starter<'_>, is_wanted: fn(&LateStart) -> bool) -> Option<LateStart> {
         let key = hash_of(starter);
         let mut offers = self.offers.lock();
-        let start = offers.get(&key)?.clone()?;
+        let start = offers.get(&key)?.clone().filter(is_wanted)?;
         offers.insert(key, None);
         Some(start)
-    }
-
-    pub(crate) fn expect_time(&self, starter: Starter<'_>, group: &str) {
-        self.time_questions.lock().insert(hash_of(starter), Some(group.to_owned()));
-    }
-
-    /// Returns the consumer group whose start a search for a time chooses.
-    pub(crate) fn take_time_question(&self, starter: Starter<'_>) -> Option<String> {
-        let key = hash_of(starter);
-        let mut questions = self.time_questions.lock();
-        let group = questions.get(&key)?.clone()?;
-        questions.insert(key, None);
-        Some(group)
     }
 
     /// Returns true if the client has had its offer, and so means the end if it pulls there.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::Either;
+use raftmq_broker::StoredStart;
 use raftmq_broker::consume::old_offsets::Requester;
 use raftmq_broker::queue::QueueKind;
 use raftmq_message::topic::is_system_group;
@@ -53,14 +54,14 @@ pub(crate) async fn query_consumer_offset(
         context.broker.begin_queried_topic(group, topic).await;
     } else if wants_start && let Some(offset) = committed() {
         let queue_id = header.queue_id.cast_unsigned();
-        if context.broker.needs_start_time(connection, group, topic, queue_id) {
+        let start = context.broker.correct_guessed_start(connection, group, topic, queue_id).await;
+        if start == StoredStart::NeedsTime {
             let starter = Starter { connection, topic, queue_id: header.queue_id };
-            context.late_starts.expect_time(starter, group);
-            // A consumer that has not registered yet may want the end instead.
-            context.late_starts.offer(starter, Some(LateStart { group: group.to_string(), offset }));
+            // A consumer that has not registered yet may ask for the end instead, and gets the guess then.
+            let guess = LateStart { group: group.to_string(), offset, awaits_time: true };
+            context.late_starts.offer(starter, Some(guess));
             return Err(no_offset());
         }
-        context.broker.correct_guessed_start(connection, group, topic, queue_id).await;
     }
     if let Some(committed) = committed() {
         // rocketmq-mqtt pulls as another group than it commits, so no pull would apply a reset.
@@ -209,8 +210,7 @@ pub(crate) async fn max_offset(
     context.leader_term()?;
     let QueueHeader { topic, queue_id, .. } = QueueHeader::decode(command)?;
     let starter = Starter { connection: channel.id, topic: &topic, queue_id };
-    context.late_starts.take_time_question(starter);
-    let start = context.late_starts.take(starter).and_then(|LateStart { group, offset }| {
+    let start = context.late_starts.take(starter).and_then(|LateStart { group, offset, .. }| {
         let id = queue_id.cast_unsigned();
         // Once the consumer reads the queue, its query for the end has another purpose.
         let is_starting = context
@@ -263,8 +263,7 @@ pub(crate) async fn search_offset(
     };
     let topic = header.topic.to_string();
     let starter = Starter { connection: channel.id, topic: &topic, queue_id: header.queue_id };
-    if let Some(group) = context.late_starts.take_time_question(starter) {
-        context.late_starts.offer(starter, None);
+    if let Some(LateStart { group, .. }) = context.late_starts.take_guess(starter) {
         context.broker.start_at_time(&group, &topic, header.timestamp).await?;
         if let Some(start) = context.broker.offsets().get(&group, &topic, queue_id) {
             context.broker.note_offset_query(channel.id, &topic, queue_id, start);
