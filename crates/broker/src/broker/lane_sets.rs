@@ -14,7 +14,7 @@ use crate::consume::owed::{Backlog, ConsumeState, may_go_to_relative, newest_cop
 use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{addressee, is_retry_queue};
-use crate::state::{LaneSet, PopQueue};
+use crate::state::{LaneSet, Owners, PopQueue};
 
 /// A preview reads this many messages of a queue to tell whose they are. All further ones count for the lane.
 const PREVIEW_READS_MAX: usize = 20_000;
@@ -53,15 +53,15 @@ impl<C: Connection> Broker<C> {
         reads_max: usize,
     ) -> Result<u64, StoreError> {
         let lane = &queue.group;
-        let Some(lane_set) = self.replica.state().lanes.lane_set_of(lane).filter(|_| !offsets.is_empty())
-        else {
+        let owners = Owners::of(self.replica.state(), lane, &queue.topic);
+        let Some(lane_set) = owners.lane_set().filter(|_| !offsets.is_empty()) else {
             return Ok(0);
         };
         let reader = QueueReader::new(&self.replica, &queue.topic, queue.queue_id);
         offsets.start = offsets.start.max(reader.offset_from(lane_set.start_of(lane).unwrap_or(0))?);
         offsets.end =
             offsets.end.min(lane_set.end_of(lane).map_or(Ok(u64::MAX), |end| reader.offset_from(end))?);
-        let is_own = |record: RecordView<'_>| lane_set.owner_of(&record, &mut 0) == lane;
+        let is_own = |record: RecordView<'_>| owners.is_owned_by(lane, &record, &mut 0);
         let mut count = 0;
         for offset in offsets.by_ref().take(reads_max) {
             let slice = reader.unexpired_message(offset)?;
@@ -121,11 +121,12 @@ impl<C: Connection> Broker<C> {
     /// Returns the member of a consumer group's lane set that has a message or has had it last, unless there is no lane set.
     /// May block on the disk.
     pub fn holder_of(&self, group: &str, message: &RecordView<'_>) -> Option<String> {
-        let lane_set = self.replica.state().lanes.lane_set_of(group)?;
+        let owners = Owners::of(self.replica.state(), group, message.topic());
+        let lane_set = owners.lane_set()?;
         if let Some(name) = addressee(message) {
             return lane_set.members().find(|member| *member == name).map(str::to_owned);
         }
-        let owner = &*self.replica.state().owner_of(group, message)?;
+        let owner = owners.owner_of(group, message, &mut 0)?;
         // The owner's state tells of its copies too, but not of one that it has passed on.
         let is_passed = self.consume_state_of(owner, message) == Some(ConsumeState::Passed)
             || self.replica.state().groups.get(owner).is_some_and(|lane| lane.is_ended_lane());

@@ -1,5 +1,6 @@
 //! Opens and removes [fences](crate::state::Fence).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_raft::Purpose;
@@ -18,12 +19,10 @@ pub(super) async fn open_fences(
     resets: &[OffsetCommit],
 ) -> Result<(), Error> {
     for of_topic in resets.chunk_by(|one, next| one.topic == next.topic) {
-        let fences = state.fences.in_topic(&of_topic[0].group, &of_topic[0].topic);
-        for mut fence in fences.iter().cloned().collect::<Vec<_>>() {
-            let Heir::Nobody { replayed_queues } = &mut fence.heir else { continue };
-            replayed_queues.extend(of_topic.iter().map(|reset| reset.queue_id));
-            write(leadership, &NamedCommand::Put(fence)).await?;
-        }
+        let OffsetCommit { group, topic, .. } = &of_topic[0];
+        let queue_ids: BTreeSet<_> = of_topic.iter().map(|reset| reset.queue_id).collect();
+        let heir = |replayed: &BTreeSet<u32>| Heir::Nobody { replayed_queues: replayed | &queue_ids };
+        open(leadership, state.fences.in_topic(group, topic), heir).await?;
     }
     Ok(())
 }
@@ -46,11 +45,19 @@ pub(super) async fn open_all_fences(
             }
         }
     }
-    for mut fence in state.fences.in_topic(base, topic).iter().cloned().collect::<Vec<_>>() {
-        if matches!(fence.heir, Heir::Nobody { .. }) {
-            fence.heir = Heir::BaseGroup;
-            write(leadership, &NamedCommand::Put(fence)).await?;
-        }
+    open(leadership, state.fences.in_topic(base, topic), |_| Heir::BaseGroup).await
+}
+
+/// Gives each closed fence the heir that `heir` makes from the queues which have been replayed so far.
+async fn open(
+    leadership: &Leadership,
+    fences: Vec<Arc<Fence>>,
+    heir: impl Fn(&BTreeSet<u32>) -> Heir,
+) -> Result<(), Error> {
+    for mut fence in fences.into_iter().map(Arc::unwrap_or_clone).collect::<Vec<_>>() {
+        let Heir::Nobody { replayed_queues } = &fence.heir else { continue };
+        fence.heir = heir(replayed_queues);
+        write(leadership, &NamedCommand::Put(fence)).await?;
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::queue::light_queues::light_queues_of;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{addressee, is_retry_queue};
 use crate::replica::Replica;
-use crate::state::{PopQueue, Receipt};
+use crate::state::{Owners, PopQueue, Receipt};
 
 /// A skip passes at most this many earlier messages that the consumer group does not get.
 const PASSED_MESSAGES_MAX: u64 = 100_000;
@@ -261,7 +261,8 @@ impl Intervention<'_> {
         if let Some(owner) = addressee(message) {
             return owner != self.group;
         }
-        self.replica.state().owner_of(self.group, message).as_deref() != Some(self.group)
+        !Owners::of(self.replica.state(), self.group, message.topic())
+            .is_owned_by(self.group, message, &mut 0)
             || self.is_filtered_out(message)
     }
 

@@ -52,11 +52,21 @@ impl Fence {
     }
 
     /// Returns true if the rule has selected a message before that of `owner` was tried.
-    fn precedes(&self, owner: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
+    pub(super) fn precedes(&self, owner: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
         let rule = || self.rule.get_or_init(|| LaneRule::parse(&self.text).ok()).as_ref();
         self.physical_offsets.contains(&record.physical_offset().cast_unsigned())
             && (owner == self.base || self.lane.as_str() <= owner)
             && rule().is_some_and(|rule| rule.matches(&self.lane, record, work))
+    }
+
+    /// Returns the consumer group, if any, that gets a message which the rule has selected.
+    pub(super) fn heir_of(&self, record: &RecordView<'_>) -> Option<&str> {
+        match &self.heir {
+            Heir::BaseGroup => Some(&self.base),
+            Heir::Nobody { replayed_queues } => {
+                replayed_queues.contains(&record.queue_id().cast_unsigned()).then_some(&self.base)
+            }
+        }
     }
 }
 
@@ -66,44 +76,6 @@ pub(crate) struct PastRule<'a> {
     pub(crate) physical_offsets: Range<u64>,
     pub(crate) text: &'a str,
     pub(crate) is_percentage: bool,
-}
-
-/// The fences of one base group in one topic.
-#[derive(Default)]
-pub(crate) struct TopicFences(Vec<Arc<Fence>>);
-
-impl TopicFences {
-    pub(crate) fn none() -> &'static Self {
-        static NONE: TopicFences = TopicFences(Vec::new());
-        &NONE
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Fence> {
-        self.0.iter().map(Arc::as_ref)
-    }
-
-    /// Returns the consumer group, if any, that owns a message which the remaining rules give to `owner`. Adds the estimated CPU
-    /// cost to `work`.
-    pub(crate) fn owner_instead_of<'a>(
-        &'a self,
-        owner: &'a str,
-        record: &RecordView<'_>,
-        work: &mut usize,
-    ) -> Option<&'a str> {
-        let Some(fence) = self.iter().find(|fence| fence.precedes(owner, record, work)) else {
-            return Some(owner);
-        };
-        match &fence.heir {
-            Heir::BaseGroup => Some(&fence.base),
-            Heir::Nobody { replayed_queues } => {
-                replayed_queues.contains(&record.queue_id().cast_unsigned()).then_some(&fence.base)
-            }
-        }
-    }
 }
 
 impl Named for Fence {
@@ -123,11 +95,11 @@ impl Fences {
         self.with_prefix(&format!("{base} "))
     }
 
-    pub(crate) fn in_topic(&self, base: &str, topic: &str) -> TopicFences {
+    pub(crate) fn in_topic(&self, base: &str, topic: &str) -> Vec<Arc<Fence>> {
         // Every search asks, and the table is usually empty.
         if self.version() == 0 || self.count() == 0 {
-            return TopicFences::default();
+            return Vec::new();
         }
-        TopicFences(self.with_prefix(&format!("{base} {topic} ")))
+        self.with_prefix(&format!("{base} {topic} "))
     }
 }

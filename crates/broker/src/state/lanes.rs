@@ -109,9 +109,9 @@ impl LaneSet {
         rules
     }
 
-    /// Returns the consumer group that owns a message, unless a [fence](super::TopicFences::owner_instead_of) applies. Adds the
-    /// estimated CPU cost to `work`.
-    pub(crate) fn owner_of(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
+    /// Returns the first lane whose rule matches a message, or else the base group. Only [`Owners`](super::Owners) knows whether a
+    /// fence comes before it. Adds the estimated CPU cost to `work`.
+    pub(super) fn selected_by_rules(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
         let mut lanes = self.lanes.iter();
         let owner = lanes.find(|(lane, epochs)| {
             rule_at(epochs, record).is_some_and(|rule| rule.matches(lane, record, work))

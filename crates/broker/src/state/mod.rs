@@ -93,6 +93,7 @@ mod offset_commit;
 mod offset_queries;
 mod offset_set;
 mod offsets;
+mod owners;
 pub(crate) mod parcel;
 mod past_barriers;
 pub mod perm;
@@ -118,7 +119,6 @@ mod users;
 use std::path::Path;
 use std::sync::Arc;
 
-use raftmq_message::RecordView;
 use raftmq_raft::{FeatureLevel, Tables};
 use raftmq_store::{
     ChildFunctions, ConsumeQueues, DEFAULT_UNITS_PER_FILE, IndexFiles, IndexShape, OpenFiles, TimerIndex,
@@ -150,7 +150,7 @@ pub use events::{EventList, Events, HISTORY_FEATURE_LEVEL, Incident};
 pub(crate) use events::{Runs, push_event};
 pub use expiry_offsets::{ExpiryCommand, ExpiryOffsets};
 pub(crate) use extractors::{child_flags, may_enter_children};
-pub(crate) use fences::{Fence, Fences, Heir, PastRule, TopicFences};
+pub(crate) use fences::{Fence, Fences, Heir, PastRule};
 pub use group_queue::PopQueue;
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
@@ -172,6 +172,7 @@ pub use offset_commit::OffsetCommit;
 pub(crate) use offset_queries::{Asker, Reading};
 pub use offset_set::OffsetSet;
 pub use offsets::{OffsetCommand, Offsets, OffsetsImage, PendingReset};
+pub(crate) use owners::Owners;
 pub use past_barriers::{PastBarrier, PastBarriers};
 pub(crate) use pops::RETRIES_FEATURE_LEVEL;
 pub use pops::{PopCommand, PopQueueImage, Pops};
@@ -341,17 +342,6 @@ impl State {
         } else {
             stored
         })
-    }
-
-    /// Returns the member of a consumer group's lane set that owns a message, or `None` if a forgotten lane has dealt with it.
-    pub(crate) fn owner_of(&self, group: &str, message: &RecordView<'_>) -> Option<String> {
-        let lane_set = self.lanes.lane_set_of(group);
-        let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
-        let owner = lane_set.as_ref().map_or(group, |lane_set| lane_set.owner_of(message, &mut 0));
-        self.fences
-            .in_topic(base, message.topic())
-            .owner_instead_of(owner, message, &mut 0)
-            .map(str::to_owned)
     }
 
     /// Returns the number of entries in [`RecentDeletions`].

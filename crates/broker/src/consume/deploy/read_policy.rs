@@ -12,7 +12,7 @@ use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
-use crate::state::{LaneSet, State, TopicFences};
+use crate::state::{Owners, State};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,9 +152,7 @@ pub(crate) struct MessageClassifier<'a> {
     pub(crate) group: &'a str,
     pub(crate) filter: &'a Filter,
     pub(crate) read_policy: &'a ReadPolicy,
-    /// Set if the reader's consumer group shares the queue with lanes or with a base group.
-    pub(crate) lane_set: Option<&'a LaneSet>,
-    pub(crate) fences: &'a TopicFences,
+    pub(crate) owners: &'a Owners,
 }
 
 impl MessageClassifier<'_> {
@@ -164,7 +162,7 @@ impl MessageClassifier<'_> {
 
     /// Returns true if the reader takes every message that its filter matches.
     fn takes_all_matches(&self) -> bool {
-        self.read_policy.retries.is_none() && self.lane_set.is_none() && self.fences.is_empty()
+        self.read_policy.retries.is_none() && !self.owners.is_shared()
     }
 
     /// Returns the verdict that the tags code in a ConsumeQueue unit allows; `None` if the record has to be read.
@@ -184,8 +182,7 @@ impl MessageClassifier<'_> {
     pub(crate) fn verdict(&self, bytes: &[u8], work: &mut usize) -> Verdict {
         *work += RECORD_PARSE_COST;
         let Ok(record) = RecordView::parse(bytes) else { return Verdict::Pass };
-        let owner = self.lane_set.map_or(self.group, |lane_set| lane_set.owner_of(&record, work));
-        if self.fences.owner_instead_of(owner, &record, work) != Some(self.group) {
+        if !self.owners.is_owned_by(self.group, &record, work) {
             return Verdict::Pass;
         }
         if !self.filter.matches_record(&record, work) {
@@ -193,7 +190,7 @@ impl MessageClassifier<'_> {
             let wanting = other_filters
                 .list
                 .iter()
-                .filter(|other_filter| other_filter.wants(self.lane_set, &record, work));
+                .filter(|other_filter| other_filter.wants(self.owners.lane_set(), &record, work));
             let of_leftover = || Some(other_filters.leftovers.as_ref()?.verdict_of(self.state, &record));
             return wanting
                 .map(|other_filter| other_filters.verdict_of(other_filter))

@@ -21,8 +21,8 @@ use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 use crate::state::{
-    BypassCommand, Bypasses, Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, PopCommand,
-    PopQueue, Pops, UNDECIDED_FEATURE_LEVEL,
+    BypassCommand, Bypasses, Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, Owners,
+    PopCommand, PopQueue, Pops, UNDECIDED_FEATURE_LEVEL,
 };
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
@@ -79,9 +79,10 @@ fn find_owed(
     let state = retries.replica.state();
     let reader = QueueReader::new(&retries.replica, &queue.topic, queue.queue_id);
     let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
-    let lane_set = state.lanes.lane_set_of(&queue.group);
+    let owners = Owners::of(state, &queue.group, &queue.topic);
+    let lane_set = owners.lane_set();
     let has_ended = state.groups.get(&queue.group).is_some_and(|group| group.is_ended_lane());
-    let own_end = match lane_set.as_ref().and_then(|lane_set| lane_set.end_of(&queue.group)) {
+    let own_end = match lane_set.and_then(|lane_set| lane_set.end_of(&queue.group)) {
         Some(end) if !is_retry => reader.offset_from(end)?.min(unread.end),
         None if !is_retry && lane_set.is_none() => unread.start,
         _ => unread.end,
@@ -91,7 +92,7 @@ fn find_owed(
         return Ok((Deferrals::default(), unread.start));
     }
     let other_filters = delivery_control.other_filters(&queue.group, &queue.topic);
-    let leftovers = lane_set.as_ref().and_then(|lane_set| {
+    let leftovers = lane_set.and_then(|lane_set| {
         delivery_control.leftovers(lane_set, &queue.group, &queue.topic, &other_filters)
     });
     let is_wanted = |lane_set: &LaneSet, record: &RecordView<'_>| {
@@ -106,14 +107,10 @@ fn find_owed(
         let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
         filters.peek().is_none() || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
-    let base = lane_set.as_ref().map_or(&queue.group, |lane_set| &lane_set.base);
-    let fences = state.fences.in_topic(base, &queue.topic);
-    let is_own = |lane_set: &LaneSet, record: &RecordView<'_>| {
-        fences.owner_instead_of(lane_set.owner_of(record, &mut 0), record, &mut 0) == Some(&queue.group)
-    };
-    let verdict_of = |record: RecordView<'_>| match &lane_set {
+    let is_own = |record: &RecordView<'_>| owners.is_owned_by(&queue.group, record, &mut 0);
+    let verdict_of = |record: RecordView<'_>| match lane_set {
         _ if is_retry && addressee(&record) == Some(&queue.group) => Verdict::Defer,
-        Some(lane_set) if !is_retry && is_own(lane_set, &record) => match is_wanted(lane_set, &record) {
+        Some(lane_set) if !is_retry && is_own(&record) => match is_wanted(lane_set, &record) {
             true => Verdict::Defer,
             false => {
                 leftovers.as_ref().map_or(Verdict::Pass, |leftovers| leftovers.verdict_of(state, &record))

@@ -37,8 +37,8 @@ use crate::queue::sources::Obstacle;
 use crate::queue::starts::Newcomer;
 use crate::replica::Replica;
 use crate::state::{
-    Deferrals, LeaseTerms, NEVER, OffsetCommit, PopCommand, PopQueue, QueueLeases, Receipt,
-    SubscriptionGroup, Topic, TopicFences, is_child, short_id,
+    Deferrals, LeaseTerms, NEVER, OffsetCommit, Owners, PopCommand, PopQueue, QueueLeases, Receipt,
+    SubscriptionGroup, Topic, is_child, short_id,
 };
 
 /// The searches of one round stop at this cost, so that other tasks get their turn.
@@ -602,8 +602,7 @@ impl<'a> SubscriptionPlan<'a> {
             group: self.group,
             filter: &collection.receive.filter,
             read_policy,
-            lane_set: None,
-            fences: TopicFences::none(),
+            owners: Owners::unshared(),
         };
         !read_policy.is_empty() && classifier.verdict(record, &mut 0) == Verdict::Wait
     }

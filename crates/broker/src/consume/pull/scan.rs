@@ -17,7 +17,7 @@ use crate::queue::sources::{
     ArchiveSource, ChildConsumer, ChildSource, LogPages, MessageSource, Obstacle, QueueSource, Taken,
 };
 use crate::replica::{ReadRole, Replica};
-use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferrals, TopicFences};
+use crate::state::{DEFERRED_PER_COMMAND_MAX, Deferrals, Owners};
 
 /// A scan makes room for this many runs of records at once, which is enough for most pulls.
 const RESERVED_RUNS_MAX: usize = 64;
@@ -330,17 +330,8 @@ pub(crate) fn find(
         let version = state.lanes.version();
         let QueueSearch { group, topic, filter, read_policy, .. } = *search;
         let is_shared = !search.kind.is_retries() && !read_policy.ignores_lanes();
-        let lane_set = state.lanes.lane_set_of(group).filter(|_| is_shared);
-        let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
-        let fences = if is_shared { state.fences.in_topic(base, topic) } else { TopicFences::default() };
-        let classifier = MessageClassifier {
-            state,
-            group,
-            filter,
-            read_policy,
-            lane_set: lane_set.as_deref(),
-            fences: &fences,
-        };
+        let owners = if is_shared { Owners::of(state, group, topic) } else { Owners::default() };
+        let classifier = MessageClassifier { state, group, filter, read_policy, owners: &owners };
         let found = find_in_queue(replica, search, classifier, reach);
         // The search may have met messages that are newer than the rules which it has used.
         if state.lanes.version() == version {
@@ -358,9 +349,10 @@ fn find_in_queue(
     let store = replica.store();
     let Some(queue) = store.queue(search.topic, search.queue_id) else {
         // The base group keeps all messages of its light queues.
-        let is_lane = classifier.lane_set.is_some_and(|lane_set| lane_set.base != search.group);
+        let is_lane = classifier.owners.lane_set().is_some_and(|lane_set| lane_set.base != search.group);
         let search = QueueSearch { held_from: if is_lane { 0 } else { search.held_from }, ..*search };
-        return find_in_child(replica, &search, MessageClassifier { lane_set: None, ..classifier }, reach);
+        let classifier = MessageClassifier { owners: Owners::unshared(), ..classifier };
+        return find_in_child(replica, &search, classifier, reach);
     };
     let pages = LogPages::new(store, reach.may_block());
     let local = scan(
@@ -433,8 +425,7 @@ fn find_in_archive(
         let classifier = MessageClassifier {
             filter: &Filter::All,
             read_policy: ReadPolicy::none(),
-            lane_set: None,
-            fences: TopicFences::none(),
+            owners: Owners::unshared(),
             ..classifier
         };
         return scan(&QueueSearch { max_messages: 1, ..*search }, classifier, offsets, &mut source);
@@ -485,8 +476,7 @@ mod tests {
             group: "g",
             filter: search.filter,
             read_policy: search.read_policy,
-            lane_set: None,
-            fences: TopicFences::none(),
+            owners: Owners::unshared(),
         };
         super::scan(search, classifier, offsets, source)
     }

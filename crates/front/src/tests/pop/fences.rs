@@ -258,3 +258,27 @@ async fn deletion_of_the_offsets_of_a_base_group_hides_nothing_that_a_lane_has_n
         f.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_behind_a_fence_do_not_count_for_a_later_lane() {
+    let f = start_after_test_lane(&[("L", "100%")]).await;
+    assert_eq!(f.broker.context.broker.count_of_lane("L", "T", 0, 0..4).unwrap(), 2);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusal_to_delete_a_lane_names_the_member_that_is_behind() {
+    for (ahead, behind) in [("G", "L"), ("L", "G")] {
+        let f = start_lanes(&[("A", "0%"), ("L", "50%")]).await;
+        for (group, offset) in [(behind, 1), (ahead, 4), ("A", 4)] {
+            Puller::push(&f, group, group, &[("T", "*")]).await.commit("T", offset).await;
+            f.wait_until(|f| f.state.offsets.get(group, "T", 0) == Some(offset.cast_unsigned())).await;
+        }
+        f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("A").is_empty()).await;
+        change(&f, "A", &[(LANE_ENDED, "true")]).await.unwrap();
+        f.broker.context.replica.wait_until_visible().await;
+        let refusal = delete(&f, "A").await.unwrap_err();
+        assert!(refusal.contains(&format!(": {behind} is behind")), "{refusal}");
+        f.stop().await;
+    }
+}

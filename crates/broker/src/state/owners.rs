@@ -1,0 +1,59 @@
+//! Tells which consumer group owns a message of a topic that a base group shares with its lanes, or has shared with them.
+
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+
+use super::State;
+use super::fences::Fence;
+use super::lanes::LaneSet;
+
+/// The rules that divide one topic: those of a lane set, and the fences that its forgotten rules have left.
+#[derive(Default)]
+pub(crate) struct Owners {
+    lane_set: Option<Arc<LaneSet>>,
+    fences: Vec<Arc<Fence>>,
+}
+
+impl Owners {
+    /// Returns the rules that apply to a consumer group in a topic.
+    pub(crate) fn of(state: &State, group: &str, topic: &str) -> Self {
+        // A rule becomes a fence before it is forgotten, so reading in this order cannot miss it.
+        let lane_set = state.lanes.lane_set_of(group);
+        let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
+        Self { fences: state.fences.in_topic(base, topic), lane_set }
+    }
+
+    /// Returns the rules under which a consumer group owns all messages.
+    pub(crate) fn unshared() -> &'static Self {
+        static UNSHARED: Owners = Owners { lane_set: None, fences: Vec::new() };
+        &UNSHARED
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.lane_set.is_some() || !self.fences.is_empty()
+    }
+
+    pub(crate) fn lane_set(&self) -> Option<&LaneSet> {
+        self.lane_set.as_deref()
+    }
+
+    /// Returns the member of a consumer group's lane set that owns a message, or `None` if a forgotten lane has dealt with it. Adds
+    /// the estimated CPU cost to `work`.
+    pub(crate) fn owner_of<'a>(
+        &'a self,
+        group: &'a str,
+        record: &RecordView<'_>,
+        work: &mut usize,
+    ) -> Option<&'a str> {
+        let selected = self.lane_set().map_or(group, |lane_set| lane_set.selected_by_rules(record, work));
+        match self.fences.iter().find(|fence| fence.precedes(selected, record, work)) {
+            Some(fence) => fence.heir_of(record),
+            None => Some(selected),
+        }
+    }
+
+    pub(crate) fn is_owned_by(&self, group: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
+        self.owner_of(group, record, work) == Some(group)
+    }
+}
