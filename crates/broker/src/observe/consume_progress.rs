@@ -66,6 +66,14 @@ impl<C: Connection> ConsumeProgress<C> {
         commits.into_iter().map(|commit| commit.topic).chain(self.parent_of(group)).collect()
     }
 
+    /// Returns true if a deletion of a consumer group's offsets in a topic has something to delete. An ended lane can have handed
+    /// it messages of a topic in which it has no offsets.
+    pub fn has_place_in(&self, group: &str, topic: &str) -> bool {
+        self.queues.owes_start(group, topic)
+            || self.committed_topics(group).contains(topic)
+            || owed::topics_of(&self.replica, group).contains(topic)
+    }
+
     fn parent_of(&self, group: &str) -> Option<String> {
         Some(self.replica.state().groups.get(group)?.lite()?.parent.to_owned())
     }

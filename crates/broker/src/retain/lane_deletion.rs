@@ -5,6 +5,7 @@ use std::sync::Arc;
 use raftmq_message::topic::dlq_topic;
 
 use crate::clients::SubscriptionLookup;
+use crate::consume::deploy::DeliveryControl;
 use crate::consume::owed::{Backlog, Retries, is_bound, is_reached, topics_of};
 use crate::error::Error;
 use crate::queue::retry_names::is_retry_queue;
@@ -15,6 +16,7 @@ use crate::state::{LaneSet, State};
 pub(super) async fn check_deletion(
     retries: &Arc<Retries>,
     subscriptions: &dyn SubscriptionLookup,
+    delivery_control: &Arc<DeliveryControl>,
     name: &str,
 ) -> Result<(), Error> {
     let state: &State = retries.replica.state();
@@ -64,13 +66,12 @@ pub(super) async fn check_deletion(
     }
     if let Some(lane_set) = lane_set.filter(|_| state.groups.has(base)) {
         let lane_name = name.to_owned();
-        let behind =
-            retries.read(move |retries| member_behind(&retries.replica, &lane_set, &lane_name)).await?;
-        let remedy = match behind {
-            Some(member) if member == base => format!("{base} is behind, so try again when it has caught up"),
-            Some(member) => format!("{member} is behind, so let that lane catch up, or end it too"),
-            None => "try again when they have caught up".to_owned(),
+        let delivery_control = delivery_control.clone();
+        let find_remedy = move |retries: &Retries| {
+            let behind = member_behind(&retries.replica, &delivery_control, &lane_set, &lane_name)?;
+            Ok(remedy(&lane_set, behind))
         };
+        let remedy = retries.read(find_remedy).await?;
         return Err(Error::ChangeRejected(format!(
             "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
              messages from before this lane's end: {remedy}"
@@ -80,16 +81,39 @@ pub(super) async fn check_deletion(
 }
 
 /// Returns the base group or a running lane, if it has not consumed a message from before the end of `lane`. May block on the disk.
-fn member_behind(replica: &Replica, lane_set: &LaneSet, lane: &str) -> Result<Option<String>, Error> {
+fn member_behind<'a>(
+    replica: &Replica,
+    delivery_control: &DeliveryControl,
+    lane_set: &'a LaneSet,
+    lane: &str,
+) -> Result<Option<&'a str>, Error> {
     let Some(end) = lane_set.end_of(lane) else { return Ok(None) };
     for member in lane_set.members().filter(|member| lane_set.end_of(member).is_none()) {
-        let topics = topics_of(replica, member);
-        for topic in topics.iter().filter(|topic| !is_retry_queue(topic) && !is_bound(replica, member, topic))
-        {
-            if !is_reached(replica, Some(member), topic, end)? {
-                return Ok(Some(member.to_owned()));
+        for topic in topics_of(replica, member) {
+            let counts = !is_retry_queue(&topic)
+                && !is_bound(replica, member, &topic)
+                && !delivery_control.is_dropped(lane_set, member, &topic);
+            if counts && !is_reached(replica, Some(member), &topic, end)? {
+                return Ok(Some(member));
             }
         }
     }
     Ok(None)
+}
+
+fn remedy(lane_set: &LaneSet, behind: Option<&str>) -> String {
+    match behind {
+        None => "try again when they have caught up".to_owned(),
+        Some(base) if base == lane_set.base => {
+            format!("{base} is behind, so try again when it has caught up")
+        }
+        Some(canary) if lane_set.sharers().any(|sharer| sharer == canary) => {
+            format!("{canary} is behind, so let that lane catch up, or end it too")
+        }
+        // Ending this lane would hand the messages of a test to production.
+        Some(lane) => format!(
+            "{lane} is behind, so let that lane catch up, or give up its messages with \
+             `raftmq offset reset {lane} TOPIC --to last`"
+        ),
+    }
 }

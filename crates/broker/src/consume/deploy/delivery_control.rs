@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftmq_message::topic::retry_topic;
 
-use super::other_filters::{OtherFilter, OtherFilterCache};
+use super::other_filters::{OtherFilter, OtherFilterCache, Presence};
 use super::pace::Pace;
 use super::read_policy::{Leftovers, OtherFilters, ReadPolicy, RetryFilter, Verdict};
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
@@ -229,6 +229,22 @@ impl DeliveryControl {
             are_offsets_final: of_base.any(OtherFilter::is_current),
             verdict,
         })
+    }
+
+    /// Returns true if the filters of a member of a lane set are known, and none of them is for this topic.
+    pub(crate) fn has_no_filter_for(&self, member: &str, topic: &str) -> bool {
+        let has_left = |other_filter: &OtherFilter| {
+            other_filter.relative.is_some() || matches!(other_filter.presence, Presence::Departed(_))
+        };
+        self.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty())
+            && self.other_filters(member, topic).iter().all(has_left)
+    }
+
+    /// Returns true if neither a running member nor its relatives subscribe to that member's messages in a topic.
+    pub(crate) fn is_dropped(&self, lane_set: &LaneSet, member: &str, topic: &str) -> bool {
+        lane_set.end_of(member).is_none()
+            && self.has_no_filter_for(member, topic)
+            && !self.is_wanted_by_relatives(lane_set, member, topic)
     }
 
     /// Returns true if another member of a lane set subscribes to a topic, and so may want this member's messages there.

@@ -14,6 +14,6 @@ mod pace;
 mod read_policy;
 
 pub(crate) use delivery_control::{DeliveryControl, Reading};
-pub(crate) use other_filters::{OtherFilter, Presence};
+pub(crate) use other_filters::OtherFilter;
 pub use pace::{Demand, Pace};
 pub(crate) use read_policy::{MessageClassifier, ReadPolicy, Verdict, takes_retry};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raftmq_message::topic::dlq_topic;
 use raftmq_raft::Purpose;
 
-use super::lanes::{leaves_unread, topics_of_lane};
+use super::lanes::topics_of_lane;
 use super::parts::DeployTaskParts;
 use super::take_over::take_marked;
 use crate::clients::Connection;
@@ -58,12 +58,10 @@ async fn have_all_passed<C: Connection>(
     before: u64,
 ) -> Result<bool, Error> {
     for member in lane_set.members().collect::<Vec<_>>() {
-        let is_running = lane_set.end_of(member).is_none();
         for topic in topics_of_lane(parts, &lane_set.base, member) {
             // A topic that the whole lane set has dropped would hold the lane for good.
-            let is_dropped = is_running
-                && leaves_unread(parts, member, &topic.name)
-                && !parts.delivery_control.is_wanted_by_relatives(lane_set, member, &topic.name);
+            let is_dropped = !parts.reads(member, &topic.name)
+                && parts.delivery_control.is_dropped(lane_set, member, &topic.name);
             if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
                 return Ok(false);
             }

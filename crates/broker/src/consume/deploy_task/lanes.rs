@@ -15,7 +15,6 @@ use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
 use super::take_over::take_dead_letters;
 use crate::clients::Connection;
-use crate::consume::deploy::{OtherFilter, Presence};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::{Disuse, GroupChange};
@@ -149,19 +148,8 @@ pub(super) fn topics_of_lane<C: Connection>(
     topics
 }
 
-/// Returns true if the filters of a member are known, and none of them is for this topic.
-pub(super) fn leaves_unread<C: Connection>(
-    parts: &DeployTaskParts<'_, C>,
-    member: &str,
-    topic: &str,
-) -> bool {
-    let is_known =
-        parts.replica.state().deployments.get(member).is_some_and(|known| !known.filters.is_empty());
-    let other_filters = parts.delivery_control.other_filters(member, topic);
-    let has_left = |other_filter: &OtherFilter| {
-        other_filter.relative.is_some() || matches!(other_filter.presence, Presence::Departed(_))
-    };
-    is_known && !parts.reads(member, topic) && other_filters.iter().all(has_left)
+fn leaves_unread<C: Connection>(parts: &DeployTaskParts<'_, C>, member: &str, topic: &str) -> bool {
+    !parts.reads(member, topic) && parts.delivery_control.has_no_filter_for(member, topic)
 }
 
 /// Defers the next messages that running members own in topics to which only other members subscribe. Returns true if more

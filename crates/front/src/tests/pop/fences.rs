@@ -250,6 +250,7 @@ async fn deletion_of_the_offsets_of_a_base_group_hides_nothing_that_a_lane_has_n
         if is_forgotten_first {
             forget(&f, "B").await;
             assert_eq!(f.state.deferred.count_of("G"), 1);
+            assert!(f.broker.context.broker.consume_progress().has_place_in("G", "T"));
         }
         f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
         forget(&f, "B").await;
@@ -266,19 +267,53 @@ async fn messages_behind_a_fence_do_not_count_for_a_later_lane() {
     f.stop().await;
 }
 
+/// Ends the lane A, whose consumers have stopped, and returns the reason why it cannot be deleted.
+async fn refusal_to_delete(f: &Fixture) -> String {
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("A").is_empty()).await;
+    change(f, "A", &[(LANE_ENDED, "true")]).await.unwrap();
+    f.broker.context.replica.wait_until_visible().await;
+    delete(f, "A").await.unwrap_err()
+}
+
+async fn commit_and_stop(f: &Fixture, group: &'static str, offset: i64) {
+    let mut consumer = Puller::push(f, group, group, &[("T", "*")]).await;
+    consumer.commit("T", offset).await;
+    f.wait_until(|f| f.state.offsets.get(group, "T", 0) == Some(offset.cast_unsigned())).await;
+    f.wait_until(|f| f.state.deployments.has(group)).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusal_to_delete_a_lane_names_the_member_that_is_behind() {
-    for (ahead, behind) in [("G", "L"), ("L", "G")] {
-        let f = start_lanes(&[("A", "0%"), ("L", "50%")]).await;
+    for (ahead, behind, rule, remedy) in [
+        ("L", "G", "50%", ": G is behind, so try again"),
+        ("G", "L", "50%", ": L is behind, so let that lane catch up, or end it too"),
+        ("G", "L", TEST_LANE.1, "`raftmq offset reset L TOPIC --to last`"),
+    ] {
+        let f = start_lanes(&[("A", "0%"), ("L", rule)]).await;
         for (group, offset) in [(behind, 1), (ahead, 4), ("A", 4)] {
-            Puller::push(&f, group, group, &[("T", "*")]).await.commit("T", offset).await;
-            f.wait_until(|f| f.state.offsets.get(group, "T", 0) == Some(offset.cast_unsigned())).await;
+            commit_and_stop(&f, group, offset).await;
         }
-        f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("A").is_empty()).await;
-        change(&f, "A", &[(LANE_ENDED, "true")]).await.unwrap();
-        f.broker.context.replica.wait_until_visible().await;
-        let refusal = delete(&f, "A").await.unwrap_err();
-        assert!(refusal.contains(&format!(": {behind} is behind")), "{refusal}");
+        let refusal = refusal_to_delete(&f).await;
+        assert!(refusal.contains(remedy), "{refusal}");
         f.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusal_to_delete_a_lane_does_not_blame_a_dropped_topic() {
+    let f = start_lanes(&[("A", "TAGS = 'paid'"), TEST_LANE]).await;
+    for (group, offset) in [("G", 1), ("B", 1), ("A", 4)] {
+        commit_and_stop(&f, group, offset).await;
+    }
+    let _stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    let mut refusal = refusal_to_delete(&f).await;
+    // The filter of G's last version counts for some more seconds.
+    for _ in 0..300 {
+        if refusal.contains(": B is behind") {
+            return f.stop().await;
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        refusal = delete(&f, "A").await.unwrap_err();
+    }
+    panic!("{refusal}");
 }

@@ -51,8 +51,7 @@ impl LocalMember {
         self.leadership()?;
         self.existing_group(&old.group)?;
         let topic = self.existing_topic_or_light_queue(&old.topic)?;
-        let has_start = self.broker().queues().owes_start(&old.group, &old.topic);
-        if !has_start && !self.broker().consume_progress().committed_topics(&old.group).contains(&old.topic) {
+        if !self.broker().consume_progress().has_place_in(&old.group, &old.topic) {
             return Err(ProblemKind::NotFound.with(format!(
                 "there are no offsets to delete, because {} has no offsets in {}",
                 old.group, old.topic
