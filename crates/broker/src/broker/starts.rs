@@ -9,6 +9,7 @@ use super::Broker;
 use crate::clients::{Connection, ConsumeFromWhere, SubscriptionLookup};
 use crate::consume::broadcasters::write_in_parts;
 use crate::consume::owed::is_bound;
+use crate::consume::resets::Chooser;
 use crate::error::Error;
 use crate::leader::{Leadership, in_time};
 use crate::queue::queues::QueueLookup;
@@ -102,7 +103,13 @@ impl<C: Connection> Broker<C> {
         match (self.clients.start_of_member(group, connection, topic), state.topics.get(topic)) {
             (Some(ConsumeFromWhere::Timestamp), _) => return StoredStart::NeedsTime,
             (Some(ConsumeFromWhere::FirstOffset), Some(topic)) => {
-                let rewind = self.resets.rewind_guessed_start(group, &topic, Some(queue_id.cast_signed()), 0);
+                let rewind = self.resets.rewind_guessed_start(
+                    group,
+                    &topic,
+                    Some(queue_id.cast_signed()),
+                    0,
+                    Chooser::Member,
+                );
                 note_failure(group, Box::pin(rewind).await);
             }
             _ => {}
@@ -115,9 +122,16 @@ impl<C: Connection> Broker<C> {
     ///
     /// # Errors
     /// This member is not the leader, a queue cannot be read, or the change is not stored.
-    pub async fn start_at_time(&self, group: &str, topic: &str, time_ms: i64) -> Result<(), Error> {
+    pub async fn start_at_time(
+        &self,
+        connection: u64,
+        group: &str,
+        topic: &str,
+        time_ms: i64,
+    ) -> Result<(), Error> {
         let Some(topic) = self.replica.state().topics.get(topic) else { return Ok(()) };
-        Box::pin(self.resets.rewind_guessed_start(group, &topic, None, time_ms)).await
+        let chooser = self.clients.client_id(group, connection).map_or(Chooser::Unknown, |_| Chooser::Member);
+        Box::pin(self.resets.rewind_guessed_start(group, &topic, None, time_ms, chooser)).await
     }
 
     /// Awaits the former readers of recreated topics, so that their lag counts while they are stopped.

@@ -78,7 +78,17 @@ enum Movement {
     /// further than the broker knows, as after a recovery.
     Rewind,
     /// Like `Rewind`, in only those queues where the start is a guess. It is a consumer's own start, and so no replay.
-    FromGuess,
+    FromGuess(Chooser),
+}
+
+/// Says who has named the start that replaces a guess.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Chooser {
+    /// The start is that of the consumer group's own consumers, and ends the guess.
+    Member,
+    /// It may be a consumer on the VIP port, or any other client. The start stays a guess, so that a member can still choose an
+    /// earlier one.
+    Unknown,
 }
 
 /// The effect of a reset on one queue.
@@ -155,10 +165,17 @@ impl OffsetResetter {
         topic: &Topic,
         queue_id: Option<i32>,
         time_ms: i64,
+        chooser: Chooser,
     ) -> Result<(), Error> {
-        self.reset_one_group(group, topic, queue_id, OffsetTarget::Time(time_ms), Movement::FromGuess)
-            .await
-            .map(|_| ())
+        self.reset_one_group(
+            group,
+            topic,
+            queue_id,
+            OffsetTarget::Time(time_ms),
+            Movement::FromGuess(chooser),
+        )
+        .await
+        .map(|_| ())
     }
 
     /// Resets a consumer group and its lanes, and returns the offsets of the consumer group.
@@ -240,13 +257,17 @@ impl OffsetResetter {
         let mut new_offsets = Vec::new();
         let mut retried = Vec::new();
         let state = self.replica.state();
-        let is_from_guess = movement == Movement::FromGuess;
+        let is_from_guess = matches!(movement, Movement::FromGuess(_));
+        let keeps_guess = movement == Movement::FromGuess(Chooser::Unknown);
         for queue_id in queues {
             if is_from_guess && !state.deferred.bypasses.is_guessed(group, &topic.name, queue_id) {
                 continue;
             }
             let queue = PopQueue::new(group, &topic.name, queue_id);
             let planned = self.plan_move(&queue, target, is_from_guess || movement == Movement::Rewind)?;
+            if keeps_guess && self.cursor(&queue) == Some(planned.offset) {
+                continue;
+            }
             let mut offset = planned.offset;
             let start = || self.queues.start_of_subscriber(group, &topic.name, queue_id);
             let committed = self.offsets.get(group, &topic.name, queue_id).or_else(start);
@@ -272,7 +293,11 @@ impl OffsetResetter {
         if !is_from_guess && !self.skips_retries(topic, target) {
             Box::pin(open_fences(state, &lock, &resets)).await?;
         }
-        self.reset_offsets(&lock, group, resets).await?;
+        if keeps_guess {
+            Box::pin(self.reset_within_guess(&lock, BaseTopic::new(group, &topic.name), &resets)).await?;
+        } else {
+            self.reset_offsets(&lock, group, resets).await?;
+        }
         if may_skip && self.skips_retries(topic, target) {
             let resets = Box::pin(self.retries.skip(&lock, GroupTopic { group, topic: &topic.name })).await?;
             self.reset_offsets(&lock, group, resets).await?;
@@ -606,6 +631,25 @@ impl OffsetResetter {
             let change = self.reset_change(&batch)?;
             leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
             self.announce_resets(leadership, group, &batch).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes resets that leave a guessed start in place, although any reset counts as a choice when it is applied.
+    async fn reset_within_guess(
+        &self,
+        leadership: &Leadership,
+        pair: BaseTopic,
+        resets: &[OffsetCommit],
+    ) -> Result<(), Error> {
+        let Some(chosen_queues) = self.replica.state().deferred.bypasses.chosen_queues(&pair) else {
+            return Ok(());
+        };
+        let guess = BypassCommand::GuessStart { pair: pair.clone(), chosen_queues };
+        for batch in split_resets(resets.iter().cloned()) {
+            let change = self.reset_change(&batch)?.with_command::<Bypasses>(&guess)?;
+            leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
+            self.announce_resets(leadership, &pair.group, &batch).await?;
         }
         Ok(())
     }

@@ -15,6 +15,8 @@ use tokio::time::Instant;
 const STARTS_MAX: usize = 65_536;
 /// A later query for the end of a queue does not belong to a `seek` any more.
 const SEEK_TIME: Duration = Duration::from_secs(5);
+/// A later search for a time does not belong to the consumer's start any more.
+const START_TIME: Duration = Duration::from_secs(10);
 /// A running consumer follows an answer with its next pull within this time.
 const NEXT_PULL_TIME: Duration = Duration::from_secs(1);
 
@@ -58,8 +60,8 @@ struct Answer {
 pub(crate) struct LateStart {
     pub(crate) group: String,
     pub(crate) offset: u64,
-    /// True if the start is a guess, which the consumer's next search for a time replaces.
-    pub(crate) awaits_time: bool,
+    /// Set if the start is a guess, which the consumer's next search for a time replaces.
+    pub(crate) awaits_time_since: Option<Instant>,
 }
 
 /// A connection's recent seeks in one queue. Java asks for the queue's start and then for its end before each. These queries name
@@ -118,7 +120,9 @@ impl LateStarts {
 
     /// Returns the start that a search for a time replaces. Any other offer stays.
     pub(crate) fn take_guess(&self, starter: Starter<'_>) -> Option<LateStart> {
-        self.take_if(starter, |start| start.awaits_time)
+        self.take_if(starter, |start| {
+            start.awaits_time_since.is_some_and(|since| since.elapsed() <= START_TIME)
+        })
     }
 
     fn take_if(&self, starter: Starter<'_>, is_wanted: fn(&LateStart) -> bool) -> Option<LateStart> {
@@ -306,6 +310,18 @@ mod tests {
             starts.note_answer(poll, 5);
             tokio::time::advance(Duration::from_secs(seconds)).await;
             assert_eq!(starts.first_pull(starter, "G", 5), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_search_for_a_time_is_no_start() {
+        let starts = LateStarts::default();
+        let starter = Starter { connection: 1, topic: "T", queue_id: 0 };
+        for (pause, is_start) in [(START_TIME / 2, true), (START_TIME * 2, false)] {
+            let guess = LateStart { group: "G".into(), offset: 4, awaits_time_since: Some(Instant::now()) };
+            starts.offer(starter, Some(guess));
+            tokio::time::advance(pause).await;
+            assert_eq!(starts.take_guess(starter).is_some(), is_start);
         }
     }
 

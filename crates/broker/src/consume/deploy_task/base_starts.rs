@@ -6,6 +6,7 @@ use super::parts::DeployTaskParts;
 use super::release::Takers;
 use crate::clients::Connection;
 use crate::consume::owed::is_bound;
+use crate::consume::resets::Chooser;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::AWAITED_READERS_MAX;
@@ -60,7 +61,7 @@ pub(super) async fn review_guessed_start<C: Connection>(
     let is_read = parts.reads(group, topic) && Takers::of(parts, group).filters_of(topic).next().is_some();
     let Some(topic) = parts.replica.state().topics.get(topic).filter(|_| is_read) else { return Ok(()) };
     if parts.clients.starts_at_first_message(group, &topic.name) {
-        Box::pin(parts.resets.rewind_guessed_start(group, &topic, None, 0)).await?;
+        Box::pin(parts.resets.rewind_guessed_start(group, &topic, None, 0, Chooser::Member)).await?;
     }
     let command = BypassCommand::ConfirmStart(pair.clone());
     leadership.write(Entry::command::<Bypasses>(Purpose::Consumption, &command)?).in_time().await.map(|_| ())

@@ -16,6 +16,7 @@ use raftmq_remoting::header::{
 };
 use raftmq_remoting::signature::was_sent_one_way;
 use raftmq_store::Boundary;
+use tokio::time::Instant;
 
 use crate::group::group_context::GroupContext;
 use crate::group::late_starts::{LateStart, Starter};
@@ -58,7 +59,8 @@ pub(crate) async fn query_consumer_offset(
         if start == StoredStart::NeedsTime {
             let starter = Starter { connection, topic, queue_id: header.queue_id };
             // A consumer that has not registered yet may ask for the end instead, and gets the guess then.
-            let guess = LateStart { group: group.to_string(), offset, awaits_time: true };
+            let guess =
+                LateStart { group: group.to_string(), offset, awaits_time_since: Some(Instant::now()) };
             context.late_starts.offer(starter, Some(guess));
             return Err(no_offset());
         }
@@ -264,7 +266,7 @@ pub(crate) async fn search_offset(
     let topic = header.topic.to_string();
     let starter = Starter { connection: channel.id, topic: &topic, queue_id: header.queue_id };
     if let Some(LateStart { group, .. }) = context.late_starts.take_guess(starter) {
-        context.broker.start_at_time(&group, &topic, header.timestamp).await?;
+        context.broker.start_at_time(channel.id, &group, &topic, header.timestamp).await?;
         if let Some(start) = context.broker.offsets().get(&group, &topic, queue_id) {
             context.broker.note_offset_query(channel.id, &topic, queue_id, start);
             return offset_reply(start);

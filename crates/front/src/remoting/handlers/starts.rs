@@ -44,7 +44,7 @@ pub(super) fn start_offset(
     let QueryConsumerOffsetHeader { consumer_group: group, topic, queue_id, .. } = header;
     let late = match start_of(context, group, topic, *queue_id) {
         Some(Start::AtLatest(offset)) if !context.broker.clients().starts_at_queue_end(group, topic) => {
-            Some(LateStart { group: group.to_string(), offset, awaits_time: false })
+            Some(LateStart { group: group.to_string(), offset, awaits_time_since: None })
         }
         Some(start) => {
             context.broker.note_offset_query(connection, topic, queue_id.cast_unsigned(), start.offset());

@@ -452,6 +452,20 @@ async fn start_time_counts_on_a_second_connection_unless_another_consumer_starts
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn time_of_another_client_takes_nothing_from_a_base_group_that_starts_at_a_time() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    let mut adopter = Puller::starting(&f, "G", "adopter", ConsumeFromWhere::Timestamp).await;
+    let own = std::mem::replace(&mut adopter.client, f.client().await);
+    assert_eq!(start_at(&mut adopter, i64::MAX / 2).await, 4);
+    assert_eq!(f.state.offsets.pending_reset("G", "T", 0), None);
+    assert_eq!(start_at(&mut adopter, 1).await, 0);
+    adopter.client = own;
+    assert_eq!(start_at(&mut adopter, 1).await, 0, "the consumer is still asked for its time");
+    assert_eq!(adopter.pull("T", 0, 0).await.0, ["before", "paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn later_start_time_takes_nothing_from_the_share_of_a_base_group() {
     let (f, _consumers) = start_topic_of_canary().await;
     let mut adopter = Puller::starting(&f, "G", "adopter", ConsumeFromWhere::Timestamp).await;
