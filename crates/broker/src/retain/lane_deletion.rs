@@ -37,7 +37,8 @@ pub(super) async fn check_deletion(
     if !lane.has_ended {
         return Err(Error::ChangeRejected(format!(
             "cannot delete the consumer group, because {name} is a lane of {base}: end it first, so that \
-             {base} gets the lane's messages"
+             {base} gets the lane's messages. If it must not get them, reset the lane to the end of its topics \
+             before that"
         )));
     }
     if subscriptions.audience(name, None).is_some() {
