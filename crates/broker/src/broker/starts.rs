@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Broker;
+use crate::clients::readers::Protocol;
 use crate::clients::{Connection, ConsumeFromWhere, SubscriptionLookup};
 use crate::consume::broadcasters::write_in_parts;
 use crate::consume::owed::is_bound;
@@ -101,7 +102,12 @@ impl<C: Connection> Broker<C> {
             return StoredStart::Holds;
         }
         match (self.clients.start_of_member(group, connection, topic), state.topics.get(topic)) {
-            (Some(ConsumeFromWhere::Timestamp), _) => return StoredStart::NeedsTime,
+            // The first pull settles the start, although the deploy task records that a moment later.
+            (Some(ConsumeFromWhere::Timestamp), _)
+                if !self.offsets.readers.reads(Protocol::Pull, group, topic) =>
+            {
+                return StoredStart::NeedsTime;
+            }
             (Some(ConsumeFromWhere::FirstOffset), Some(topic)) => {
                 let rewind = self.resets.rewind_guessed_start(
                     group,

@@ -13,6 +13,7 @@ use raftmq_message::topic::dlq_topic;
 use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
+use crate::clients::readers::Protocol;
 use crate::consume::fences::{open_all_fences, open_fences};
 use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
@@ -265,7 +266,9 @@ impl OffsetResetter {
             }
             let queue = PopQueue::new(group, &topic.name, queue_id);
             let planned = self.plan_move(&queue, target, is_from_guess || movement == Movement::Rewind)?;
-            if keeps_guess && self.cursor(&queue) == Some(planned.offset) {
+            // A consumer that pulls has named its time before, and a second one must not send it back.
+            let is_read = || self.offsets.readers.reads(Protocol::Pull, group, &topic.name);
+            if keeps_guess && (self.cursor(&queue) == Some(planned.offset) || is_read()) {
                 continue;
             }
             let mut offset = planned.offset;

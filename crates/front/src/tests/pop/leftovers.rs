@@ -466,6 +466,24 @@ async fn time_of_another_client_takes_nothing_from_a_base_group_that_starts_at_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_time_on_a_second_connection_does_not_rewind_a_consumer_that_reads() {
+    let (f, _consumers) = start_topic_of_canary().await;
+    let mut first = Puller::starting(&f, "G", "first", ConsumeFromWhere::Timestamp).await;
+    let mut second = f.client().await;
+    let query = request_with(request::QUERY_CONSUMER_OFFSET, "consumerGroup=G topic=T queueId=0");
+    assert_eq!(second.call(query).await.code, response::QUERY_NOT_FOUND);
+    let heartbeats = std::mem::replace(&mut first.client, f.client().await);
+    assert_eq!(start_at(&mut first, 1).await, 0);
+    first.client = heartbeats;
+    assert_eq!(first.pull("T", 0, 0).await.1, 4);
+    first.commit("T", 4).await;
+    let search = request_with(request::SEARCH_OFFSET_BY_TIMESTAMP, "topic=T queueId=0 timestamp=1");
+    second.call_ok(search).await;
+    assert_eq!(first.offset("T").await, 4);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn later_start_time_takes_nothing_from_the_share_of_a_base_group() {
     let (f, _consumers) = start_topic_of_canary().await;
     let mut adopter = Puller::starting(&f, "G", "adopter", ConsumeFromWhere::Timestamp).await;
