@@ -270,7 +270,6 @@ impl<C: Connection> Broker<C> {
                 offsets: offsets.clone(),
                 retries: retries.clone(),
                 subscriptions: clients.clone(),
-                delivery_control: delivery_control.clone(),
                 traffic: traffic.clone(),
             },
             topics,

@@ -11,6 +11,7 @@ use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfig;
 use crate::metadata::{GroupChange, RequestModeChange};
 use crate::retain::deletion::{GroupDeletion, TopicDeletion};
+use crate::retain::lane_deletion::check_deletion;
 use crate::state::{Handover, HandoverCommand, Journal, JournalCommand, LayoutCommand, LayoutTable};
 
 impl<C: Connection> Broker<C> {
@@ -44,6 +45,7 @@ impl<C: Connection> Broker<C> {
     /// # Errors
     /// This member does not lead, or the log takes no change.
     pub async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+        Leadership::current(&self.replica)?;
         let lane_set = self.replica.state().lanes.lane_set_of(deletion.name);
         if let Some(lane_set) =
             lane_set.filter(|lane_set| lane_set.base == deletion.name && deletion.with_offsets)
@@ -53,6 +55,7 @@ impl<C: Connection> Broker<C> {
             }
         }
         let group = deletion.name;
+        Box::pin(check_deletion(&self.deploy_task_parts(), group)).await?;
         self.deletions.delete_group(deletion).await?;
         self.clients.restart_subscriptions(group);
         Ok(())

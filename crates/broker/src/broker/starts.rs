@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use super::Broker;
-use crate::clients::readers::Protocol;
 use crate::clients::{Connection, ConsumeFromWhere, SubscriptionLookup};
 use crate::consume::broadcasters::write_in_parts;
 use crate::consume::owed::is_bound;
@@ -102,10 +101,7 @@ impl<C: Connection> Broker<C> {
             return StoredStart::Holds;
         }
         match (self.clients.start_of_member(group, connection, topic), state.topics.get(topic)) {
-            // The first pull settles the start, although the deploy task records that a moment later.
-            (Some(ConsumeFromWhere::Timestamp), _)
-                if !self.offsets.readers.reads(Protocol::Pull, group, topic) =>
-            {
+            (Some(ConsumeFromWhere::Timestamp), _) if !self.resets.has_settled_start(group, topic) => {
                 return StoredStart::NeedsTime;
             }
             (Some(ConsumeFromWhere::FirstOffset), Some(topic)) => {

@@ -79,7 +79,11 @@ impl<C: Connection> Broker<C> {
     }
 
     async fn look_after_deployments(&self) {
-        let deploy_task = DeployTask(DeployTaskParts {
+        run_while_leading(&self.replica, &DeployTask(self.deploy_task_parts())).await;
+    }
+
+    pub(super) fn deploy_task_parts(&self) -> DeployTaskParts<'_, C> {
+        DeployTaskParts {
             replica: &self.replica,
             clients: &self.clients,
             groups: &self.consumer_groups,
@@ -90,8 +94,7 @@ impl<C: Connection> Broker<C> {
             pops: &self.pop_service,
             delivery_control: &self.delivery_control,
             traffic: &self.traffic,
-        });
-        run_while_leading(&self.replica, &deploy_task).await;
+        }
     }
 
     async fn record_history(&self) {

@@ -179,6 +179,12 @@ impl OffsetResetter {
         .map(|_| ())
     }
 
+    /// Returns true if a consumer has begun to pull from a guessed start, although the deploy task ends the guess a moment later.
+    /// That consumer has named its time before, and a second one must not send it back.
+    pub(crate) fn has_settled_start(&self, group: &str, topic: &str) -> bool {
+        self.offsets.readers.reads(Protocol::Pull, group, topic)
+    }
+
     /// Resets a consumer group and its lanes, and returns the offsets of the consumer group.
     async fn reset_lane_set(
         &self,
@@ -266,9 +272,8 @@ impl OffsetResetter {
             }
             let queue = PopQueue::new(group, &topic.name, queue_id);
             let planned = self.plan_move(&queue, target, is_from_guess || movement == Movement::Rewind)?;
-            // A consumer that pulls has named its time before, and a second one must not send it back.
-            let is_read = || self.offsets.readers.reads(Protocol::Pull, group, &topic.name);
-            if keeps_guess && (self.cursor(&queue) == Some(planned.offset) || is_read()) {
+            let is_in_place = self.cursor(&queue) == Some(planned.offset);
+            if keeps_guess && (is_in_place || self.has_settled_start(group, &topic.name)) {
                 continue;
             }
             let mut offset = planned.offset;
@@ -296,14 +301,18 @@ impl OffsetResetter {
         if !is_from_guess && !self.skips_retries(topic, target) {
             Box::pin(open_fences(state, &lock, &resets)).await?;
         }
+        let mut guess = None;
         if keeps_guess {
-            Box::pin(self.reset_within_guess(&lock, BaseTopic::new(group, &topic.name), &resets)).await?;
-        } else {
-            self.reset_offsets(&lock, group, resets).await?;
+            let pair = BaseTopic::new(group, &topic.name);
+            let Some(chosen_queues) = state.deferred.bypasses.chosen_queues(&pair) else {
+                return Ok(Vec::new());
+            };
+            guess = Some(BypassCommand::GuessStart { pair, chosen_queues });
         }
+        self.reset_offsets(&lock, group, resets, guess).await?;
         if may_skip && self.skips_retries(topic, target) {
             let resets = Box::pin(self.retries.skip(&lock, GroupTopic { group, topic: &topic.name })).await?;
-            self.reset_offsets(&lock, group, resets).await?;
+            self.reset_offsets(&lock, group, resets, None).await?;
         }
         Ok(new_offsets)
     }
@@ -511,13 +520,13 @@ impl OffsetResetter {
         for lane in lanes.iter().flat_map(|lane_set| lane_set.lanes()).collect::<Vec<_>>() {
             let own =
                 resets.iter().map(|reset| OffsetCommit { group: lane.to_owned(), ..reset.clone() }).collect();
-            self.reset_offsets(&leadership, lane, own).await?;
+            self.reset_offsets(&leadership, lane, own, None).await?;
         }
         let topics = BTreeSet::from_iter(resets.iter().map(|reset| reset.topic.clone()));
         if source != destination {
             Box::pin(open_fences(state, &leadership, &resets)).await?;
         }
-        self.reset_offsets(&leadership, destination, resets).await?;
+        self.reset_offsets(&leadership, destination, resets, None).await?;
         for topic in topics {
             self.replica.record_event(Incident::Reset { group: destination.to_owned(), topic });
         }
@@ -623,36 +632,22 @@ impl OffsetResetter {
         Some(DeferredCommand::ForgetUndecided { queue, offsets: reset.offset..u64::MAX })
     }
 
-    /// Writes resets. Fails if the leadership has ended, as newer offsets may have been committed in the next term.
+    /// Writes resets. Any reset counts as the choice of a start, so a `guess` that has to stay is stored again with each. Fails if
+    /// the leadership has ended, as newer offsets may have been committed in the next term.
     async fn reset_offsets(
         &self,
         leadership: &Leadership,
         group: &str,
         resets: Vec<OffsetCommit>,
+        guess: Option<BypassCommand>,
     ) -> Result<(), Error> {
         for batch in split_resets(resets.into_iter()) {
-            let change = self.reset_change(&batch)?;
+            let mut change = self.reset_change(&batch)?;
+            if let Some(guess) = &guess {
+                change = change.with_command::<Bypasses>(guess)?;
+            }
             leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
             self.announce_resets(leadership, group, &batch).await?;
-        }
-        Ok(())
-    }
-
-    /// Writes resets that leave a guessed start in place, although any reset counts as a choice when it is applied.
-    async fn reset_within_guess(
-        &self,
-        leadership: &Leadership,
-        pair: BaseTopic,
-        resets: &[OffsetCommit],
-    ) -> Result<(), Error> {
-        let Some(chosen_queues) = self.replica.state().deferred.bypasses.chosen_queues(&pair) else {
-            return Ok(());
-        };
-        let guess = BypassCommand::GuessStart { pair: pair.clone(), chosen_queues };
-        for batch in split_resets(resets.iter().cloned()) {
-            let change = self.reset_change(&batch)?.with_command::<Bypasses>(&guess)?;
-            leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await?;
-            self.announce_resets(leadership, &pair.group, &batch).await?;
         }
         Ok(())
     }

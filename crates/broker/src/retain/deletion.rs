@@ -9,7 +9,6 @@ use raftmq_message::topic::{is_system_topic, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use crate::clients::SubscriptionLookup;
-use crate::consume::deploy::DeliveryControl;
 use crate::consume::fences::remove_fences;
 use crate::consume::former_starts::forget_starts;
 use crate::consume::offsets::{PendingOffsets, split_into_batches};
@@ -21,7 +20,6 @@ use crate::metadata::TopicRegistry;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, is_retry_queue, is_retry_queue_of, is_shared};
 use crate::replica::Replica;
-use crate::retain::lane_deletion::check_deletion;
 use crate::retain::lite_cleaner::remove_children;
 use crate::state::{
     CLAIMS_FEATURE_LEVEL, DELETIONS_FEATURE_LEVEL, DeletionCommand, ExpiryCommand, ExpiryOffsets,
@@ -72,7 +70,6 @@ pub(crate) struct Deletions {
     pub(crate) offsets: Arc<PendingOffsets>,
     pub(crate) retries: Arc<Retries>,
     pub(crate) subscriptions: Arc<dyn SubscriptionLookup>,
-    pub(crate) delivery_control: Arc<DeliveryControl>,
     pub(crate) traffic: Arc<Traffic>,
 }
 
@@ -186,7 +183,6 @@ impl Deletions {
         let mut leadership = Leadership::current(&self.replica)?;
         let GroupDeletion { name, with_offsets } = deletion;
         let state = self.replica.state();
-        Box::pin(check_deletion(&self.retries, &*self.subscriptions, &self.delivery_control, name)).await?;
         // A device's group consists of its offsets, which may all be pending.
         let is_device = self.replica.is_device_group(name);
         let clean_offsets = with_offsets || is_device;

@@ -1,24 +1,19 @@
 //! The rules for deleting a lane or its base group.
 
-use std::sync::Arc;
-
 use raftmq_message::topic::dlq_topic;
 
-use crate::clients::SubscriptionLookup;
-use crate::consume::deploy::DeliveryControl;
-use crate::consume::owed::{Backlog, Retries, is_bound, is_reached, topics_of};
+use crate::clients::{Connection, SubscriptionLookup};
+use crate::consume::deploy_task::{DeployTaskParts, member_behind};
+use crate::consume::owed::{Backlog, Retries, topics_of};
 use crate::error::Error;
-use crate::queue::retry_names::is_retry_queue;
-use crate::replica::Replica;
 use crate::state::{LaneSet, State};
 
 /// Checks that the deletion of a consumer group leaves no message of a lane without an owner.
-pub(super) async fn check_deletion(
-    retries: &Arc<Retries>,
-    subscriptions: &dyn SubscriptionLookup,
-    delivery_control: &Arc<DeliveryControl>,
+pub(crate) async fn check_deletion<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
     name: &str,
 ) -> Result<(), Error> {
+    let retries = parts.retries;
     let state: &State = retries.replica.state();
     let lane_set = state.lanes.lane_set_of(name);
     let group = state.groups.get(name);
@@ -41,7 +36,7 @@ pub(super) async fn check_deletion(
              before that"
         )));
     }
-    if subscriptions.audience(name, None).is_some() {
+    if parts.clients.audience(name, None).is_some() {
         return Err(Error::ChangeRejected(format!(
             "the lane {name} still has consumers, which would create the deleted lane again as an \
              ordinary consumer group: stop the consumers first"
@@ -66,13 +61,8 @@ pub(super) async fn check_deletion(
         )));
     }
     if let Some(lane_set) = lane_set.filter(|_| state.groups.has(base)) {
-        let lane_name = name.to_owned();
-        let delivery_control = delivery_control.clone();
-        let find_remedy = move |retries: &Retries| {
-            let behind = member_behind(&retries.replica, &delivery_control, &lane_set, &lane_name)?;
-            Ok(remedy(&lane_set, behind))
-        };
-        let remedy = retries.read(find_remedy).await?;
+        let behind = member_behind(parts, &lane_set, lane_set.end_of(name).unwrap_or(0)).await?;
+        let remedy = remedy(&lane_set, behind);
         return Err(Error::ChangeRejected(format!(
             "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
              messages from before this lane's end: {remedy}"
@@ -81,29 +71,8 @@ pub(super) async fn check_deletion(
     Ok(())
 }
 
-/// Returns the base group or a running lane, if it has not consumed a message from before the end of `lane`. May block on the disk.
-fn member_behind<'a>(
-    replica: &Replica,
-    delivery_control: &DeliveryControl,
-    lane_set: &'a LaneSet,
-    lane: &str,
-) -> Result<Option<&'a str>, Error> {
-    let Some(end) = lane_set.end_of(lane) else { return Ok(None) };
-    for member in lane_set.members().filter(|member| lane_set.end_of(member).is_none()) {
-        for topic in topics_of(replica, member) {
-            let counts = !is_retry_queue(&topic)
-                && !is_bound(replica, member, &topic)
-                && !delivery_control.is_dropped(lane_set, member, &topic);
-            if counts && !is_reached(replica, Some(member), &topic, end)? {
-                return Ok(Some(member));
-            }
-        }
-    }
-    Ok(None)
-}
-
 fn remedy(lane_set: &LaneSet, behind: Option<&str>) -> String {
-    match behind {
+    match behind.filter(|member| lane_set.end_of(member).is_none()) {
         None => "try again when they have caught up".to_owned(),
         Some(base) if base == lane_set.base => {
             format!("{base} is behind, so try again when it has caught up")

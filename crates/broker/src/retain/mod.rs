@@ -16,6 +16,6 @@ pub mod deletion;
 pub(crate) mod group_cleaner;
 #[cfg(test)]
 mod keeping_tests;
-mod lane_deletion;
+pub(crate) mod lane_deletion;
 pub(crate) mod lite_cleaner;
 pub mod retention;

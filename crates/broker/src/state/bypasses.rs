@@ -1,7 +1,8 @@
-//! The table of what the deploy task has done in a base group's place, in topics that only its lanes read.
+//! The table of what the deploy task has done in the place of a base group or a lane, in topics that this member does not read.
 //!
-//! A *bypass* is the range of offsets over which it has moved the base group in one queue. No filter of the base group has met
-//! these messages, although they are behind its offset. A *guessed start* is a topic that it has begun at the end, as a lane did.
+//! A *bypass* is the range of offsets over which it has moved the member in one queue. No filter of the member has met these
+//! messages, although they are behind its offset. A *guessed start* is a topic that it has begun at the end for a base group, as a
+//! lane did.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -44,7 +44,7 @@
 //! | [`AwaitedReaders`] | 38 | the readers that have begun a topic only on other broker groups |
 //! | [`BroadcastPlaces`] | 39 | the offsets of broadcasting consumers that can forget them |
 //! | [`PastBarriers`] | 40 | the barriers of finished changes, for consumer groups that are rewound |
-//! | `Bypasses` | 42 | the offsets that base groups were given in topics that only their lanes read |
+//! | `Bypasses` | 42 | the offsets that base groups and lanes were given in topics that they do not read |
 //! | `Fences` | 43 | the rules of forgotten lanes, in topics that their lane sets have yet to read |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of

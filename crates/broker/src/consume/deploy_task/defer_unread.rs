@@ -22,7 +22,7 @@ use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
 use crate::state::{
     BypassCommand, Bypasses, Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, Owners,
-    PopCommand, PopQueue, Pops, UNDECIDED_FEATURE_LEVEL,
+    PopCommand, PopQueue, Pops, State, UNDECIDED_FEATURE_LEVEL,
 };
 
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
@@ -132,6 +132,15 @@ fn find_owed(
     Ok((kept, if end < own_end { end } else { unread.end }))
 }
 
+/// Returns true if a move from `cursor` becomes part of the queue's bypass. That of a lane must not grow over offsets that its
+/// consumers have passed, as these show that the lane has read the topic.
+fn extends_bypass(state: &State, queue: &PopQueue, cursor: u64) -> bool {
+    let PopQueue { group, topic, queue_id } = queue;
+    let Some(lane_set) = state.lanes.lane_set_of(group) else { return false };
+    let bypass = state.deferred.bypasses.get(group, topic, *queue_id);
+    lane_set.base == *group || !is_retry_queue_of(group, topic) && (bypass.is_empty() || cursor <= bypass.end)
+}
+
 /// Defers the next unread messages of one queue, and moves their owner's cursor beyond them. Returns true if more are left.
 async fn pass_next<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
@@ -161,9 +170,7 @@ async fn pass_next<C: Connection>(
     let from = state.pops.cursor(&queue).filter(|_| retries.unread(&queue).start == unread.start);
     let Some(from) = from else { return Ok(false) };
     let mut marks = Change::from_commands::<Deferred>(kept.into_commands(queue.clone()))?;
-    if state.lanes.lane_set_of(&queue.group).is_some_and(|lane_set| lane_set.base == queue.group)
-        && replica.group().feature_level() >= UNDECIDED_FEATURE_LEVEL
-    {
+    if extends_bypass(state, &queue, from) && replica.group().feature_level() >= UNDECIDED_FEATURE_LEVEL {
         let bypass = BypassCommand::Add { queue: queue.clone(), offsets: unread.start..end };
         marks = Some(Change::append::<Bypasses>(marks, &bypass)?);
     }

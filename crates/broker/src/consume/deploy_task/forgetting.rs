@@ -14,8 +14,11 @@ use crate::consume::fences::remove_fences;
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::limits::FENCES_MAX;
+use crate::queue::queues::QueueLookup;
 use crate::replica::Replica;
-use crate::state::{Fence, Fences, Heir, LaneCommand, LaneSet, Lanes, Mark, Named, NamedCommand, PastRule};
+use crate::state::{
+    Fence, Fences, Heir, LaneCommand, LaneSet, Lanes, Mark, Named, NamedCommand, PastRule, State, Topic,
+};
 
 /// A fence can last as long as its messages, so a round looks at just this many.
 const FENCES_PER_ROUND: usize = 16;
@@ -28,7 +31,7 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     lane_set: &LaneSet,
 ) -> Result<bool, Error> {
     let Some(before) = lane_set.next_to_forget() else { return Ok(false) };
-    if !have_all_passed(parts, lane_set, before).await? {
+    if member_behind(parts, lane_set, before).await?.is_some() {
         return Ok(false);
     }
     for lane in lane_set.ended_before(before).collect::<Vec<_>>() {
@@ -43,7 +46,7 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     }
     // Resets take this lock too, and one that has come meanwhile needs the rules.
     let lock = leadership.lock_copies().await;
-    if !have_all_passed(parts, lane_set, before).await? {
+    if member_behind(parts, lane_set, before).await?.is_some() {
         return Ok(false);
     }
     Box::pin(put_up_fences(parts, &lock, lane_set, before)).await?;
@@ -51,23 +54,26 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     lock.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)
 }
 
-/// Returns true if each member has passed a physical offset in the topics that it or the base group reads.
-async fn have_all_passed<C: Connection>(
+/// Returns a member that has yet to pass a physical offset in a topic that it or the base group reads. Ended lanes come last,
+/// because they catch up without consumers.
+pub(crate) async fn member_behind<'a, C: Connection>(
     parts: &DeployTaskParts<'_, C>,
-    lane_set: &LaneSet,
+    lane_set: &'a LaneSet,
     before: u64,
-) -> Result<bool, Error> {
-    for member in lane_set.members().collect::<Vec<_>>() {
+) -> Result<Option<&'a str>, Error> {
+    let mut members: Vec<_> = lane_set.members().collect();
+    members.sort_by_key(|member| lane_set.end_of(member).is_some());
+    for member in members {
         for topic in topics_of_lane(parts, &lane_set.base, member) {
             // A topic that the whole lane set has dropped would hold the lane for good.
             let is_dropped = !parts.reads(member, &topic.name)
                 && parts.delivery_control.is_dropped(lane_set, member, &topic.name);
             if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
-                return Ok(false);
+                return Ok(Some(member));
             }
         }
     }
-    Ok(true)
+    Ok(None)
 }
 
 /// Stores the fences that replace the rules which are about to be forgotten.
@@ -80,8 +86,11 @@ async fn put_up_fences<C: Connection>(
     if parts.replica.group().feature_level() < Fence::FEATURE_LEVEL {
         return Ok(());
     }
-    let rules = lane_set.rules_before(before);
-    for fence in rules.iter().flat_map(|rule| fences_for(parts, lane_set, rule)).collect::<Vec<_>>() {
+    let mut candidates = Vec::new();
+    for rule in lane_set.rules_before(before) {
+        candidates.extend(fences_for(parts, lane_set, &rule).await?);
+    }
+    for fence in candidates {
         let fences = &parts.replica.state().fences;
         if fences.has(fence.name()) || !is_needed(parts, &fence).await? {
             continue;
@@ -99,11 +108,12 @@ async fn put_up_fences<C: Connection>(
 }
 
 /// Returns a fence for each topic that a rule's lane has tested, and for each in which a later rule would get its messages.
-fn fences_for<C: Connection>(
+async fn fences_for<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     lane_set: &LaneSet,
     rule: &PastRule<'_>,
-) -> Vec<Fence> {
+) -> Result<Vec<Fence>, Error> {
+    let tested = if rule.is_percentage { BTreeSet::new() } else { topics_read_by(parts, rule.lane).await? };
     let state = parts.replica.state();
     let base = &lane_set.base;
     let topics_of = |lane: &str| parts.topics_of(lane).into_iter().map(|topic| topic.name.clone());
@@ -111,13 +121,40 @@ fn fences_for<C: Connection>(
     let later_fences = state.fences.of_base(base).into_iter().filter(|fence| *fence.lane > *rule.lane);
     let of_later = later_lanes.flat_map(topics_of).chain(later_fences.map(|fence| fence.topic.clone()));
     let mut heirs: BTreeMap<_, _> = of_later.map(|topic| (topic, Heir::BaseGroup)).collect();
-    // A lane is given offsets in the topics of its base group, so only its filters tell what it has read.
-    let known = state.deployments.get(rule.lane).filter(|_| !rule.is_percentage);
-    let filters = known.iter().flat_map(|known| &known.filters);
-    for filter in filters.filter(|filter| state.topics.has(&filter.topic)) {
-        heirs.insert(filter.topic.clone(), Heir::Nobody { replayed_queues: BTreeSet::new() });
-    }
-    heirs.into_iter().map(|(topic, heir)| Fence::new(base, &topic, rule, heir)).collect()
+    heirs.extend(tested.into_iter().map(|topic| (topic, Heir::Nobody { replayed_queues: BTreeSet::new() })));
+    Ok(heirs.into_iter().map(|(topic, heir)| Fence::new(base, &topic, rule, heir)).collect())
+}
+
+/// Returns the topics that a lane has subscribed to, or has consumed without a subscription. Offsets alone prove neither, because
+/// the deploy task gives a lane offsets in the topics of its base group, and moves them.
+async fn topics_read_by<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    lane: &str,
+) -> Result<BTreeSet<String>, Error> {
+    let state = parts.replica.state();
+    let known = state.deployments.get(lane).unwrap_or_default();
+    let subscribed = known.filters.iter().map(|filter| filter.topic.clone());
+    let mut names: BTreeSet<_> = subscribed.filter(|topic| state.topics.has(topic)).collect();
+    let mut others = parts.topics_of(lane);
+    others.retain(|topic| !names.contains(&topic.name));
+    let queues = parts.queues.clone();
+    let lane = lane.to_owned();
+    let find = move |replica: &Replica| {
+        let is_consumed = |topic: &&Arc<Topic>| {
+            (0..topic.queues()).any(|id| has_moved_on(replica.state(), &queues, &lane, &topic.name, id))
+        };
+        Vec::from_iter(others.iter().filter(is_consumed).map(|topic| topic.name.clone()))
+    };
+    names.extend(parts.replica.read(find).await?);
+    Ok(names)
+}
+
+/// Returns true if a lane has passed an offset of a queue outside its bypass. May block on the disk.
+fn has_moved_on(state: &State, queues: &QueueLookup, lane: &str, topic: &str, queue_id: u32) -> bool {
+    let Some(start) = queues.lane_start(lane, topic, queue_id) else { return false };
+    let cursor = state.pops.cursor_in(lane, topic, queue_id).unwrap_or(start);
+    let bypass = state.deferred.bypasses.get(lane, topic, queue_id);
+    start < cursor && (start < bypass.start || bypass.end < cursor)
 }
 
 /// Returns true if a member of the lane set can still meet the messages behind a fence without a reset.

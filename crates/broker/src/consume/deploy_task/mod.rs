@@ -7,7 +7,8 @@
 //! | `filters` | decides which filters are recorded, and for how long |
 //! | `settle` | defers or forgets the undecided messages that a base group has passed |
 //! | `release` | delivers deferred messages |
-//! | `lanes` | gives lanes their offsets, ends idle ones, and forgets their old rules |
+//! | `lanes` | gives lanes their offsets, and ends idle ones |
+//! | `forgetting` | forgets the old rules of lanes, and keeps their fences |
 //! | `defer_unread` | defers the messages that their owner in a lane set will not read |
 //! | `base_starts` | keeps a base group's start in a topic that a lane has begun |
 //! | `take_over` | gives a base group the dead letters and the deferred messages of an ended lane |
@@ -29,5 +30,6 @@ mod take_over;
 mod task;
 mod watch;
 
+pub(crate) use forgetting::member_behind;
 pub(crate) use parts::DeployTaskParts;
 pub(crate) use task::DeployTask;

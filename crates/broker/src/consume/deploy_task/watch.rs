@@ -141,7 +141,8 @@ impl Watch {
             let keeps_filters = state.lanes.lane_set_of(name).is_some();
             // A broadcasting consumer may only be the first of its consumer group to register with a new leader.
             let has_only_broadcasters = is_broadcasting && knows_all;
-            if !has_only_broadcasters && (keeps_filters || !group.is_ended_lane()) {
+            let variants = if has_only_broadcasters { &[] } else { variants };
+            if keeps_filters || !has_only_broadcasters && !group.is_ended_lane() {
                 after.filters = contested_filters(&before.filters, variants, keeps_filters);
                 if !keeps_filters || !variants.is_empty() {
                     note_departures(parts.replica, &mut after.filters, variants, &mut clocks, knows_all);

@@ -49,6 +49,11 @@ impl Puller {
         Self { client, group }
     }
 
+    /// Connects without a heartbeat.
+    pub(super) async fn unregistered(f: &Fixture, group: &'static str) -> Self {
+        Self { client: f.client().await, group }
+    }
+
     /// Returns the bodies and the next offset of one pull.
     pub(super) async fn pull(&mut self, topic: &str, offset: i64, hold_ms: i64) -> (Vec<String>, i64) {
         let command = pull(topic, offset, hold_ms, "");

@@ -39,6 +39,15 @@ async fn start_after_test_lane(others: &[(&str, &str)]) -> Fixture {
     f
 }
 
+async fn broadcaster(f: &Fixture, group: &str) -> Client {
+    let mut screen = f.client().await;
+    let message_model = raftmq_remoting::body::MessageModel::Broadcasting;
+    screen
+        .call_ok(heartbeat("screen", ConsumerData { message_model, ..consumer(group, &[("T", "*", 0)]) }))
+        .await;
+    screen
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn base_group_that_starts_at_the_first_message_gets_no_test_message() {
     let f = start_after_test_lane(&[]).await.restart().await;
@@ -126,11 +135,7 @@ async fn replay_repeats_the_messages_of_a_forgotten_lane() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broadcasting_consumer_gets_the_messages_of_a_forgotten_lane() {
     let f = start_after_test_lane(&[]).await;
-    let mut screen = f.client().await;
-    let message_model = raftmq_remoting::body::MessageModel::Broadcasting;
-    screen
-        .call_ok(heartbeat("screen", ConsumerData { message_model, ..consumer("G", &[("T", "*", 0)]) }))
-        .await;
+    let mut screen = broadcaster(&f, "G").await;
     assert_eq!(message_bodies(&screen.call_ok(pull("T", 1, 0, "*")).await.body).len(), 3);
     f.stop().await;
 }
@@ -220,6 +225,87 @@ async fn test_lane_hides_nothing_in_a_topic_that_it_has_not_read() {
     f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
     let mut adopter = Puller::from_first(&f, "G", "adopter").await;
     assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+/// Lets the canary L begin T for its base group, and so for the test lane, which subscribes only to U.
+async fn start_with_guess() -> (Fixture, [Puller; 3]) {
+    let f = start_lanes(&[TEST_LANE, ("L", "0%")]).await;
+    let stable = Puller::push(&f, "G", "stable", &[("U", "*")]).await;
+    let tester = Puller::push(&f, "B", "tester", &[("U", "*")]).await;
+    let mut canary = Puller::push(&f, "L", "canary", &[("T", "paid")]).await;
+    canary.commit("T", 4).await;
+    f.wait_until(|f| ["G", "B"].iter().all(|group| f.state.offsets.has_begun(group, "T"))).await;
+    (f, [stable, tester, canary])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offsets_that_only_the_deploy_task_has_moved_hide_nothing_from_a_rewound_base_group() {
+    let (f, _consumers) = start_with_guess().await;
+    forget(&f, "B").await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.offset("T").await, 1);
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_that_a_client_without_a_subscription_has_consumed_stay_behind_a_fence() {
+    for is_popped in [false, true] {
+        let f = start_lanes(&[TEST_LANE]).await;
+        let mut tester = Puller::unregistered(&f, "B").await;
+        if is_popped {
+            let mut held = tester.client.pop(PopHeader { consumer_group: "B".into(), ..pop_of(32) }).await;
+            assert_eq!(bodies(&held), ["refund"]);
+            held[0].ack.consumer_group = "B".into();
+            tester.client.call_ok(held[0].acknowledgement()).await;
+        } else {
+            let of_base = pull("T", 1, 0, "*");
+            let header = PullHeader::decode(&of_base).unwrap();
+            let fields = PullHeader { consumer_group: "B".into(), ..header }.to_ext();
+            let answer = tester.client.call_ok(Command::request(request::PULL_MESSAGE, fields)).await;
+            assert_eq!(message_bodies(&answer.body).len(), 1);
+            tester.commit("T", 4).await;
+        }
+        forget(&f, "B").await;
+        let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+        assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commit_between_two_moves_of_the_deploy_task_leaves_a_fence() {
+    let (f, [_stable, _tester, mut canary]) = start_with_guess().await;
+    let mut producer = f.client().await;
+    producer.store(&["refund", "paid"]).await;
+    canary.commit("T", 6).await;
+    f.wait_until(|f| f.state.offsets.get("B", "T", 0) == Some(6)).await;
+    // The commit precedes its message, so that the deploy task cannot get there first.
+    Puller::unregistered(&f, "B").await.commit("T", 7).await;
+    producer.store(&["refund", "coupon"]).await;
+    canary.commit("T", 8).await;
+    forget(&f, "B").await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.offset("T").await, 1);
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon", "paid", "coupon"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcasting_consumer_leaves_the_filters_of_a_lane_in_place() {
+    let f = start_lanes(&[TEST_LANE]).await;
+    commit_and_stop(&f, "B", 4).await;
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
+    let screen = broadcaster(&f, "B").await;
+    // The deploy task enters it after it has looked at the filters.
+    f.wait_until(|f| f.state.broadcasters.count() > 0).await;
+    drop(screen);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
+    f.broker.context.broker.delete_offsets("B", &f.state.topics.get("T").unwrap()).await.unwrap();
+    forget(&f, "B").await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
     f.stop().await;
 }
 
