@@ -625,11 +625,13 @@ impl OffsetResetter {
         (!offsets.is_empty()).then_some(DeferredCommand::RemoveRange { queue, offsets })
     }
 
-    /// Returns the command that forgets the undecided messages which a consumer group meets again after a reset.
+    /// Returns the command that forgets the undecided messages which a lane meets again after a reset. A base group keeps them
+    /// until it takes or passes them, because a fence can hide them from its consumers.
     fn obsolete_undecided(&self, reset: &OffsetCommit) -> Option<DeferredCommand> {
         let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
         self.replica.state().deferred.undecided.get(&reset.group, &reset.topic, reset.queue_id)?;
-        Some(DeferredCommand::ForgetUndecided { queue, offsets: reset.offset..u64::MAX })
+        let forgotten = DeferredCommand::ForgetUndecided { queue, offsets: reset.offset..u64::MAX };
+        self.replica.state().groups.is_lane(&reset.group).then_some(forgotten)
     }
 
     /// Writes resets. Any reset counts as the choice of a start, so a `guess` that has to stay is stored again with each. Fails if

@@ -3,7 +3,7 @@
 use raftmq_message::topic::dlq_topic;
 
 use crate::clients::{Connection, SubscriptionLookup};
-use crate::consume::deploy_task::{DeployTaskParts, member_behind};
+use crate::consume::deploy_task::{DeployTaskParts, Straggler, member_behind};
 use crate::consume::owed::{Backlog, Retries, topics_of};
 use crate::error::Error;
 use crate::state::{LaneSet, State};
@@ -55,6 +55,12 @@ pub(crate) async fn check_deletion<C: Connection>(
         Ok(has_dead_letters || lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
     };
     if state.groups.has(base) && retries.read(has_retries).await? {
+        if parts.clients.is_broadcasting(base) {
+            return Err(Error::ChangeRejected(format!(
+                "cannot delete the lane {name}, because {base} has only broadcasting consumers, which cannot take \
+                 over its messages: start a consumer of {base} that does not broadcast"
+            )));
+        }
         return Err(Error::ChangeRejected(format!(
             "the lane {name} is still handing its messages and retries back to {base}, so it cannot be \
              deleted yet. To see the progress, or which of them wait for a subscriber, run `raftmq group show {name}`"
@@ -62,7 +68,10 @@ pub(crate) async fn check_deletion<C: Connection>(
     }
     if let Some(lane_set) = lane_set.filter(|_| state.groups.has(base)) {
         let behind = member_behind(parts, &lane_set, lane_set.end_of(name).unwrap_or(0)).await?;
-        let remedy = remedy(&lane_set, behind);
+        let remedy = match behind.filter(|behind| lane_set.end_of(behind.member).is_none()) {
+            Some(behind) => remedy(parts, &lane_set, behind),
+            None => "try again when they have caught up".to_owned(),
+        };
         return Err(Error::ChangeRejected(format!(
             "cannot delete the lane {name} yet, because {base} or another of its lanes has not consumed the \
              messages from before this lane's end: {remedy}"
@@ -71,19 +80,27 @@ pub(crate) async fn check_deletion<C: Connection>(
     Ok(())
 }
 
-fn remedy(lane_set: &LaneSet, behind: Option<&str>) -> String {
-    match behind.filter(|member| lane_set.end_of(member).is_none()) {
-        None => "try again when they have caught up".to_owned(),
-        Some(base) if base == lane_set.base => {
-            format!("{base} is behind, so try again when it has caught up")
-        }
-        Some(canary) if lane_set.sharers().any(|sharer| sharer == canary) => {
-            format!("{canary} is behind, so let that lane catch up, or end it too")
-        }
+fn remedy<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    lane_set: &LaneSet,
+    Straggler { member, topic }: Straggler<'_>,
+) -> String {
+    let is_base = member == lane_set.base;
+    if parts.clients.is_broadcasting(member) {
+        let or_reset = if is_base { "" } else { ", or stop them and reset that lane" };
+        format!(
+            "{member} is behind in {topic}, and its consumers broadcast, so they commit no offsets. Start one that \
+             does not broadcast{or_reset}"
+        )
+    } else if is_base {
+        format!("{member} is behind, so try again when it has caught up")
+    } else if lane_set.sharers().any(|sharer| sharer == member) {
+        format!("{member} is behind, so let that lane catch up, or end it too")
+    } else {
         // Ending this lane would hand the messages of a test to production.
-        Some(lane) => format!(
-            "{lane} is behind, so let that lane catch up, or give up its messages with \
-             `raftmq offset reset {lane} TOPIC --to last`"
-        ),
+        format!(
+            "{member} is behind, so let that lane catch up, or give up its messages with \
+             `raftmq offset reset {member} {topic} --to last`"
+        )
     }
 }

@@ -54,13 +54,19 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     lock.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)
 }
 
+/// A member of a lane set, and a topic in which it has a backlog.
+pub(crate) struct Straggler<'a> {
+    pub(crate) member: &'a str,
+    pub(crate) topic: String,
+}
+
 /// Returns a member that has yet to pass a physical offset in a topic that it or the base group reads. Ended lanes come last,
 /// because they catch up without consumers.
 pub(crate) async fn member_behind<'a, C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     lane_set: &'a LaneSet,
     before: u64,
-) -> Result<Option<&'a str>, Error> {
+) -> Result<Option<Straggler<'a>>, Error> {
     let mut members: Vec<_> = lane_set.members().collect();
     members.sort_by_key(|member| lane_set.end_of(member).is_some());
     for member in members {
@@ -69,7 +75,7 @@ pub(crate) async fn member_behind<'a, C: Connection>(
             let is_dropped = !parts.reads(member, &topic.name)
                 && parts.delivery_control.is_dropped(lane_set, member, &topic.name);
             if !is_dropped && !parts.has_passed(member, &topic.name, before).await? {
-                return Ok(Some(member));
+                return Ok(Some(Straggler { member, topic: topic.name.clone() }));
             }
         }
     }

@@ -30,6 +30,6 @@ mod take_over;
 mod task;
 mod watch;
 
-pub(crate) use forgetting::member_behind;
+pub(crate) use forgetting::{Straggler, member_behind};
 pub(crate) use parts::DeployTaskParts;
 pub(crate) use task::DeployTask;

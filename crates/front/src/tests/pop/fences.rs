@@ -250,6 +250,24 @@ async fn offsets_that_only_the_deploy_task_has_moved_hide_nothing_from_a_rewound
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewound_base_group_gets_the_undecided_messages_behind_a_fence() {
+    let (f, [stable, _tester, _canary]) = start_with_guess().await;
+    f.wait_until(|f| ["G", "B"].iter().all(|group| f.state.offsets.get(group, "T", 0) == Some(4))).await;
+    let _late_tester = Puller::push(&f, "B", "late", &[("T", "*")]).await;
+    let has_filter =
+        |f: &Fixture| f.state.deployments.get("B").unwrap().filters.iter().any(|own| own.topic == "T");
+    f.wait_until(has_filter).await;
+    forget(&f, "B").await;
+    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
+    assert_eq!(adopter.offset("T").await, 1);
+    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    adopter.commit("T", 4).await;
+    drop(stable);
+    assert_eq!(adopter.collect("%RETRY%G", 0, 1).await, ["refund"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_that_a_client_without_a_subscription_has_consumed_stay_behind_a_fence() {
     for is_popped in [false, true] {
         let f = start_lanes(&[TEST_LANE]).await;
@@ -373,7 +391,7 @@ async fn refusal_to_delete_a_lane_names_the_member_that_is_behind() {
     for (ahead, behind, rule, remedy) in [
         ("L", "G", "50%", ": G is behind, so try again"),
         ("G", "L", "50%", ": L is behind, so let that lane catch up, or end it too"),
-        ("G", "L", TEST_LANE.1, "`raftmq offset reset L TOPIC --to last`"),
+        ("G", "L", TEST_LANE.1, "`raftmq offset reset L T --to last`"),
     ] {
         let f = start_lanes(&[("A", "0%"), ("L", rule)]).await;
         for (group, offset) in [(behind, 1), (ahead, 4), ("A", 4)] {
@@ -381,6 +399,24 @@ async fn refusal_to_delete_a_lane_names_the_member_that_is_behind() {
         }
         let refusal = refusal_to_delete(&f).await;
         assert!(refusal.contains(remedy), "{refusal}");
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusal_to_delete_a_lane_names_consumers_that_broadcast() {
+    for (group, own_offset, reason) in [
+        ("B", 4, ": B is behind in T, and its consumers broadcast"),
+        ("G", 1, "because G has only broadcasting consumers"),
+    ] {
+        let f = start_lanes(&[("A", "TAGS = 'paid'"), TEST_LANE]).await;
+        for (member, offset) in [("G", 4), ("B", 1), ("A", own_offset)] {
+            commit_and_stop(&f, member, offset).await;
+        }
+        f.wait_until(|f| f.broker.context.broker.clients().consumer_ids(group).is_empty()).await;
+        let _screen = broadcaster(&f, group).await;
+        let refusal = refusal_to_delete(&f).await;
+        assert!(refusal.contains(reason), "{refusal}");
         f.stop().await;
     }
 }
