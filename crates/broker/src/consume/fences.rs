@@ -9,7 +9,14 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::FENCES_MAX;
 use crate::replica::Replica;
-use crate::state::{Fence, Fences, Heir, Named, NamedCommand, OffsetCommit, State};
+use crate::state::{Fence, Fences, Heir, Named, NamedCommand, OffsetCommit, PopQueue, State};
+
+/// Returns true if a base group has a closed fence in a queue, or an ended lane that may yet leave one.
+pub(super) fn may_be_fenced(state: &State, PopQueue { group, topic, queue_id }: &PopQueue) -> bool {
+    let lane_set = state.lanes.lane_set_of(group).filter(|lane_set| lane_set.base == *group);
+    lane_set.is_some_and(|lane_set| lane_set.ended_before(u64::MAX).next().is_some())
+        || state.fences.in_topic(group, topic).iter().any(|fence| !fence.is_open_in(*queue_id))
+}
 
 /// Gives a base group the messages behind its fences in the queues that it is about to replay, because a replay repeats all the
 /// messages that it announces.

@@ -14,7 +14,7 @@ use raftmq_raft::{Change, Purpose};
 use raftmq_store::Boundary;
 
 use crate::clients::readers::Protocol;
-use crate::consume::fences::{open_all_fences, open_fences};
+use crate::consume::fences::{may_be_fenced, open_all_fences, open_fences};
 use crate::consume::former_starts::forget_starts;
 use crate::consume::interventions::OffsetSkip;
 use crate::consume::lite::ChildPosition;
@@ -625,13 +625,15 @@ impl OffsetResetter {
         (!offsets.is_empty()).then_some(DeferredCommand::RemoveRange { queue, offsets })
     }
 
-    /// Returns the command that forgets the undecided messages which a lane meets again after a reset. A base group keeps them
-    /// until it takes or passes them, because a fence can hide them from its consumers.
+    /// Returns the command that forgets the undecided messages which a reset skips, and those which the consumer group meets again.
+    /// It keeps the latter if a fence can hide them from its consumers, who then remove the marks of those that they take.
     fn obsolete_undecided(&self, reset: &OffsetCommit) -> Option<DeferredCommand> {
+        let state = self.replica.state();
         let queue = PopQueue::new(&reset.group, &reset.topic, reset.queue_id);
-        self.replica.state().deferred.undecided.get(&reset.group, &reset.topic, reset.queue_id)?;
-        let forgotten = DeferredCommand::ForgetUndecided { queue, offsets: reset.offset..u64::MAX };
-        self.replica.state().groups.is_lane(&reset.group).then_some(forgotten)
+        state.deferred.undecided.get(&reset.group, &reset.topic, reset.queue_id)?;
+        let start = self.cursor(&queue).unwrap_or(0).min(reset.offset);
+        let end = if may_be_fenced(state, &queue) { reset.offset } else { u64::MAX };
+        (start < end).then_some(DeferredCommand::ForgetUndecided { queue, offsets: start..end })
     }
 
     /// Writes resets. Any reset counts as the choice of a start, so a `guess` that has to stay is stored again with each. Fails if

@@ -85,22 +85,20 @@ fn remedy<C: Connection>(
     lane_set: &LaneSet,
     Straggler { member, topic }: Straggler<'_>,
 ) -> String {
-    let is_base = member == lane_set.base;
-    if parts.clients.is_broadcasting(member) {
-        let or_reset = if is_base { "" } else { ", or stop them and reset that lane" };
-        format!(
-            "{member} is behind in {topic}, and its consumers broadcast, so they commit no offsets. Start one that \
-             does not broadcast{or_reset}"
-        )
-    } else if is_base {
-        format!("{member} is behind, so try again when it has caught up")
+    let broadcasts = parts.clients.is_broadcasting(member);
+    let (cause, catch_up) = match broadcasts {
+        true => (", and its consumers broadcast", "start a consumer that does not"),
+        false if member == lane_set.base => ("", "try again when it has caught up"),
+        false => ("", "let that lane catch up"),
+    };
+    let alternative = if member == lane_set.base {
+        String::new()
     } else if lane_set.sharers().any(|sharer| sharer == member) {
-        format!("{member} is behind, so let that lane catch up, or end it too")
+        format!(", or end {} too", if broadcasts { "that lane" } else { "it" })
     } else {
         // Ending this lane would hand the messages of a test to production.
-        format!(
-            "{member} is behind, so let that lane catch up, or give up its messages with \
-             `raftmq offset reset {member} {topic} --to last`"
-        )
-    }
+        let stop = if broadcasts { "stop them and " } else { "" };
+        format!(", or {stop}give up its messages with `raftmq offset reset {member} {topic} --to last`")
+    };
+    format!("{member} is behind{cause}, so {catch_up}{alternative}")
 }

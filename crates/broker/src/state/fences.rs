@@ -61,11 +61,14 @@ impl Fence {
 
     /// Returns the consumer group, if any, that gets a message which the rule has selected.
     pub(super) fn heir_of(&self, record: &RecordView<'_>) -> Option<&str> {
+        self.is_open_in(record.queue_id().cast_unsigned()).then_some(&self.base)
+    }
+
+    /// Returns true if the base group gets the rule's messages in a queue.
+    pub(crate) fn is_open_in(&self, queue_id: u32) -> bool {
         match &self.heir {
-            Heir::BaseGroup => Some(&self.base),
-            Heir::Nobody { replayed_queues } => {
-                replayed_queues.contains(&record.queue_id().cast_unsigned()).then_some(&self.base)
-            }
+            Heir::BaseGroup => true,
+            Heir::Nobody { replayed_queues } => replayed_queues.contains(&queue_id),
         }
     }
 }

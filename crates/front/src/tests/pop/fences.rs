@@ -249,15 +249,36 @@ async fn offsets_that_only_the_deploy_task_has_moved_hide_nothing_from_a_rewound
     f.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rewound_base_group_gets_the_undecided_messages_behind_a_fence() {
-    let (f, [stable, _tester, _canary]) = start_with_guess().await;
+/// Leaves the test lane's message undecided behind a fence, in a topic where the start of G is a guess.
+async fn start_with_fenced_leftover() -> (Fixture, [Puller; 2]) {
+    let (f, [stable, _tester, canary]) = start_with_guess().await;
     f.wait_until(|f| ["G", "B"].iter().all(|group| f.state.offsets.get(group, "T", 0) == Some(4))).await;
     let _late_tester = Puller::push(&f, "B", "late", &[("T", "*")]).await;
     let has_filter =
         |f: &Fixture| f.state.deployments.get("B").unwrap().filters.iter().any(|own| own.topic == "T");
     f.wait_until(has_filter).await;
     forget(&f, "B").await;
+    (f, [stable, canary])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_or_skip_leaves_no_undecided_message_behind_a_fence() {
+    for offset in [1, 4] {
+        let (f, _consumers) = start_with_fenced_leftover().await;
+        let topic = f.state.topics.get("T").unwrap();
+        let resets = f.broker.context.broker.resets();
+        // A consumer that subscribed to T could settle the marks before the rewind.
+        f.broker.context.broker.start_at_time(0, "G", "T", 0).await.unwrap();
+        assert_eq!(f.state.deferred.undecided.count_of("G"), 2);
+        resets.reset_group_offsets("G", &topic, Some(0), OffsetTarget::Offset(offset), true).await.unwrap();
+        assert_eq!(f.state.deferred.undecided.count_of("G"), 0);
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rewound_base_group_gets_the_undecided_messages_behind_a_fence() {
+    let (f, [stable, _canary]) = start_with_fenced_leftover().await;
     let mut adopter = Puller::from_first(&f, "G", "adopter").await;
     assert_eq!(adopter.offset("T").await, 1);
     assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
@@ -405,11 +426,12 @@ async fn refusal_to_delete_a_lane_names_the_member_that_is_behind() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusal_to_delete_a_lane_names_consumers_that_broadcast() {
-    for (group, own_offset, reason) in [
-        ("B", 4, ": B is behind in T, and its consumers broadcast"),
-        ("G", 1, "because G has only broadcasting consumers"),
+    for (group, rule, own_offset, reason) in [
+        ("B", TEST_LANE.1, 4, "broadcast, so start a consumer that does not, or stop them and give up its"),
+        ("B", "50%", 4, "broadcast, so start a consumer that does not, or end that lane too"),
+        ("G", TEST_LANE.1, 1, "because G has only broadcasting consumers"),
     ] {
-        let f = start_lanes(&[("A", "TAGS = 'paid'"), TEST_LANE]).await;
+        let f = start_lanes(&[("A", "TAGS = 'paid'"), ("B", rule)]).await;
         for (member, offset) in [("G", 4), ("B", 1), ("A", own_offset)] {
             commit_and_stop(&f, member, offset).await;
         }
