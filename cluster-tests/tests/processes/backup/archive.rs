@@ -91,11 +91,13 @@ fn archived_messages_outlive_their_leader_and_their_group() {
 
     site.manage("backup copy", "needs the same --archive");
     site.folder.expect("restore copy --dir drill --as-copy --raft 127.0.0.1:1", 0, "the same --archive");
+    let predecessor = objects(&archive).first().unwrap().parent().unwrap().to_owned();
     site.lose_and_restore();
     check_messages(&site);
 
-    // The restart empties the caches.
-    let inherited = objects(&archive);
+    // The restart empties the caches. The restored group may have uploaded an object of its own by now.
+    let mut inherited = objects(&archive);
+    inherited.retain(|object| object.starts_with(&predecessor));
     let damaged = inherited.first().unwrap();
     fs::write(damaged, vec![0; fs::read(damaged).unwrap().len()]).unwrap();
     site.group.kill_all().unwrap();
