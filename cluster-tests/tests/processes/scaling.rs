@@ -817,6 +817,24 @@ fn retirement_copies_the_dead_letters_of_a_topic_that_was_deleted_since_a_cancel
 }
 
 #[test]
+fn broker_group_refuses_a_call_for_one_that_had_its_port() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "cluster add-broker broker-b --yes");
+    let ask = |broker: &str| {
+        let query = encode_request(request::ADMIN_QUERY, &json!({ "addressee": broker }), b"\"Membership\"");
+        let mut connection = TcpStream::connect(cluster.client_address(1, 10_921)).unwrap();
+        connection.write_all(&query).unwrap();
+        let mut answer = [0; 4096];
+        let length = read_some(&mut connection, &mut answer).unwrap();
+        String::from_utf8_lossy(&answer[..length]).into_owned()
+    };
+    wait_until("the members", || ask("broker-b").contains("seats"));
+    let refusal = ask("broker-old");
+    assert!(refusal.contains("an address of broker-old now belongs to broker-b"), "{refusal}");
+}
+
+#[test]
 fn retirement_waits_for_light_queues_that_nobody_has_begun() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);

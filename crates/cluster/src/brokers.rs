@@ -49,13 +49,20 @@ pub struct Directory {
 /// A member on another node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RemoteMember {
+    pub broker: String,
     pub address: String,
-    /// Its broker and its node, if this node has a member of that broker. It is then asked over the
-    /// members' connection, as its address for clients may be shared, or a mapped port.
-    pub in_own_group: Option<(String, u64)>,
+    /// Its node, if this node has a member of that broker. It is then asked over the members' connection, as its address for
+    /// clients may be shared, or a mapped port.
+    pub in_own_group: Option<u64>,
 }
 
 impl Directory {
+    /// Returns the registered members of a broker.
+    pub(crate) fn members(&self, broker: &str) -> impl Iterator<Item = RemoteMember> {
+        let addresses = self.addresses.get(broker).into_iter().flatten().cloned();
+        addresses.map(move |address| RemoteMember { broker: broker.to_owned(), address, in_own_group: None })
+    }
+
     /// Returns all brokers, or the one that is named.
     pub fn select(&self, only: Option<&str>) -> Result<Vec<&str>, Problem> {
         let all: Vec<_> = self.addresses.keys().map(String::as_str).collect();
@@ -97,12 +104,11 @@ impl Brokers {
     /// Returns a broker group's members on other nodes.
     pub fn other_members(&self, directory: &Directory, broker: &str) -> BTreeSet<RemoteMember> {
         let Some(own) = self.own_member(directory, broker).map(|member| member.status()) else {
-            let addresses = directory.addresses.get(broker).into_iter().flatten().cloned();
-            return addresses.map(|address| RemoteMember { address, in_own_group: None }).collect();
+            return directory.members(broker).collect();
         };
         let others = own.members.iter().filter(|member| member.id != own.node_id).filter_map(|member| {
-            let in_own_group = Some((broker.to_owned(), member.id));
-            Some(RemoteMember { address: member.client.clone()?, in_own_group })
+            let address = member.client.clone()?;
+            Some(RemoteMember { broker: broker.to_owned(), address, in_own_group: Some(member.id) })
         });
         others.collect()
     }
@@ -217,7 +223,7 @@ impl Brokers {
         let queries = addresses.iter().zip(0..).map(|(address, turn)| {
             Box::pin(async move {
                 sleep(NEXT_MEMBER_DELAY * turn).await;
-                self.query_at(address, call).await
+                self.query_at(broker, address, call).await
             })
         });
         select_ok(queries).await?.0.result
@@ -228,18 +234,23 @@ impl Brokers {
         member: &RemoteMember,
         query: &Call,
     ) -> BoxFuture<'static, Result<Answer, Problem>> {
-        let own =
-            member.in_own_group.as_ref().and_then(|(broker, node)| Some((self.running(broker)?, *node)));
-        let Some((own, node)) = own else { return Box::pin(self.query_at(&member.address, query)) };
+        let RemoteMember { broker, address, in_own_group } = member;
+        let own = in_own_group.and_then(|node| Some((self.running(broker)?, node)));
+        let Some((own, node)) = own else { return Box::pin(self.query_at(broker, address, query)) };
         let command = query.to_command();
         Box::pin(async move { own.ask(node, command).await })
     }
 
     /// Executes a query on the member at an address.
-    fn query_at(&self, address: &str, query: &Call) -> impl Future<Output = Result<Answer, Problem>> + use<> {
+    fn query_at(
+        &self,
+        broker: &str,
+        address: &str,
+        query: &Call,
+    ) -> impl Future<Output = Result<Answer, Problem>> + use<> {
         let pool = self.pool.clone();
         let address = address.to_owned();
-        let command = query.to_command();
+        let command = query.to_command_for(broker);
         async move {
             let answer =
                 call(&pool, &address, command).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
@@ -253,7 +264,7 @@ impl Brokers {
         loop {
             let answer = match (self.own_member(directory, broker), addresses.next()) {
                 (Some(own), _) => act_through(&own, action, deadline).await,
-                (None, Some(address)) => self.act_at(address, action).await,
+                (None, Some(address)) => self.act_at(broker, address, action).await,
                 (None, None) => return Err(no_member(broker)),
             };
             match answer.and_then(|answer| answer.result) {
@@ -266,7 +277,7 @@ impl Brokers {
     }
 
     /// Each action has a connection of its own, as a member executes the actions of one connection in order.
-    async fn act_at(&self, address: &str, action: &Call) -> Result<Answer, Problem> {
+    async fn act_at(&self, broker: &str, address: &str, action: &Call) -> Result<Answer, Problem> {
         let failure = |error: CallError| match error.may_have_been_executed() {
             true => ProblemKind::OutcomeUnknown.with(error),
             false => ProblemKind::Unavailable.with(error),
@@ -275,7 +286,7 @@ impl Brokers {
         let connection = Connection::connect(network, address, QUERY_TIMEOUT, 1).await.map_err(failure)?;
         Answer::from_command(
             address,
-            connection.call(action.to_command(), ACTION_TIMEOUT).await.map_err(failure)?,
+            connection.call(action.to_command_for(broker), ACTION_TIMEOUT).await.map_err(failure)?,
         )
     }
 }

@@ -23,6 +23,8 @@ use crate::layout::Layout;
 const NAME_FIELD: &str = "operation";
 /// The header field with the tag of the operator's language, unless that is English.
 const LANGUAGE_FIELD: &str = "language";
+/// The header field with the broker group that a call to a client port is meant for.
+const BROKER_FIELD: &str = "addressee";
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum Call {
@@ -237,6 +239,20 @@ impl Call {
             command.ext.set(LANGUAGE_FIELD, Language::current().tag());
         }
         command.with_body(body.to_string())
+    }
+
+    /// Like [`Self::to_command`], for a client port. A name server can still list the address of a retired broker group when
+    /// another one has taken that port, so the command names its broker group.
+    pub(crate) fn to_command_for(&self, broker: &str) -> Command {
+        let mut command = self.to_command();
+        command.ext.set(BROKER_FIELD, broker);
+        command
+    }
+
+    /// Returns the broker group that a command is meant for, unless it has come from a member of that broker group or from an
+    /// earlier release.
+    pub fn addressee_of(command: &Command) -> Option<String> {
+        command.ext.get(BROKER_FIELD).map(Into::into)
     }
 
     /// Returns the language in which the sender of a call wants its answer.

@@ -154,7 +154,7 @@ impl Refusal {
     }
 
     /// Returns a refusal with the response code `SYSTEM_ERROR`.
-    pub(crate) fn error(remark: impl Into<Cow<'static, str>>) -> Self {
+    pub fn error(remark: impl Into<Cow<'static, str>>) -> Self {
         Self::new(response::SYSTEM_ERROR, remark)
     }
 

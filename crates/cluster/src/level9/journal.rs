@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::journal_entry::entry_for;
 use super::missed_users::{MissedUsers, UserLag};
-use crate::brokers::{Brokers, Directory, RemoteMember};
+use crate::brokers::{Brokers, Directory};
 use crate::call::{Call, FirstGroupOutcome, JournalStep, Order};
 use crate::cluster_groups::ClusterGroups;
 use crate::fan_out::FanOut;
@@ -191,8 +191,7 @@ async fn ask_members_of_first_group(
     after: u64,
 ) -> MissedUsers {
     let query = Call::UserChanges { after, needs_leader: false };
-    let addresses = directory.addresses.get(&cluster_groups.first_group).into_iter().flatten();
-    let remote = addresses.map(|address| RemoteMember { address: address.clone(), in_own_group: None });
+    let remote = directory.members(&cluster_groups.first_group);
     let mut members: Vec<_> = remote.map(|member| brokers.query_member(&member, &query)).collect();
     if let Some(own) = brokers.running(&cluster_groups.first_group) {
         members.push(Box::pin(async move { Ok(own.execute(query).await) }));

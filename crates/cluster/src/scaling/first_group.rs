@@ -167,8 +167,9 @@ impl<'a> FirstGroup<'a> {
             return Some((node, self.node().record.clone()));
         }
         let member = RemoteMember {
+            broker: self.name.clone(),
             address: seat.client.clone()?,
-            in_own_group: own.map(|_| (self.name.clone(), node)),
+            in_own_group: own.map(|_| node),
         };
         let answer = self.brokers.query_member(&member, &Call::NodeRecord).await.ok()?.result.ok()?;
         // The answer names its node, because another node may have answered behind a load balancer.

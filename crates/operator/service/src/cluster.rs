@@ -108,6 +108,12 @@ impl Admin {
             let admin = Weak::upgrade(&admin)?;
             let member = admin.cluster.brokers.running(broker)?;
             Some(Box::pin(async move {
+                if let Some(other) = Call::addressee_of(&command).filter(|name| name != member.name()) {
+                    let own = member.name();
+                    return Err(Refusal::error(format!(
+                        "an address of {other} now belongs to {own}: try again"
+                    )));
+                }
                 let call = Call::from_command(&command).ok_or(Refusal::invalid_parameter(
                     "this release of RaftMQ does not support the requested operation",
                 ))?;
