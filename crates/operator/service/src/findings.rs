@@ -548,8 +548,10 @@ fn of_leftovers(group: &Group) -> Vec<Finding> {
     found
 }
 
+/// Subscriptions can outlast their connections for a moment, and then say nothing about the consumers that are connecting again.
 fn is_dropped(group: &Group, queue: &QueueProgress) -> bool {
     queue.lag > 0
+        && group.summary.consumers > 0
         && queue.lite_topic.is_none()
         && !is_retry_queue(&queue.topic)
         && !group.subscriptions.is_empty()
@@ -984,6 +986,11 @@ mod tests {
             names(|group| group.subscriptions.push(Subscription { topic: "U".into(), ..Default::default() })),
             ["topic-unsubscribed"]
         );
+        let of_departed = names(|group| {
+            group.subscriptions.push(Subscription { topic: "U".into(), ..Default::default() });
+            group.summary.consumers = 0;
+        });
+        assert_eq!(of_departed, ["no-consumers"]);
     }
 
     #[test]
