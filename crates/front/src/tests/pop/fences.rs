@@ -39,6 +39,12 @@ async fn start_after_test_lane(others: &[(&str, &str)]) -> Fixture {
     f
 }
 
+/// Ends the test lane, and returns what its base group then gets from the first message on.
+async fn adopt_after_test_lane(f: &Fixture) -> Vec<String> {
+    forget(f, "B").await;
+    Puller::from_first(f, "G", "adopter").await.pull("T", 1, 0).await.0
+}
+
 async fn broadcaster(f: &Fixture, group: &str) -> Client {
     let mut screen = f.client().await;
     let message_model = raftmq_remoting::body::MessageModel::Broadcasting;
@@ -306,9 +312,7 @@ async fn messages_that_a_client_without_a_subscription_has_consumed_stay_behind_
             assert_eq!(message_bodies(&answer.body).len(), 1);
             tester.commit("T", 4).await;
         }
-        forget(&f, "B").await;
-        let mut adopter = Puller::from_first(&f, "G", "adopter").await;
-        assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+        assert_eq!(adopt_after_test_lane(&f).await, ["paid", "coupon"]);
         f.stop().await;
     }
 }
@@ -342,9 +346,7 @@ async fn broadcasting_consumer_leaves_the_filters_of_a_lane_in_place() {
     drop(screen);
     f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
     f.broker.context.broker.delete_offsets("B", &f.state.topics.get("T").unwrap()).await.unwrap();
-    forget(&f, "B").await;
-    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
-    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    assert_eq!(adopt_after_test_lane(&f).await, ["paid", "coupon"]);
     f.stop().await;
 }
 
@@ -357,9 +359,7 @@ async fn deletion_of_its_offsets_lets_no_message_of_a_test_lane_out() {
     drop(tester);
     f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("B").is_empty()).await;
     f.broker.context.broker.delete_offsets("B", &f.state.topics.get("T").unwrap()).await.unwrap();
-    forget(&f, "B").await;
-    let mut adopter = Puller::from_first(&f, "G", "adopter").await;
-    assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "coupon"]);
+    assert_eq!(adopt_after_test_lane(&f).await, ["paid", "coupon"]);
     f.stop().await;
 }
 
@@ -378,9 +378,7 @@ async fn deletion_of_the_offsets_of_a_base_group_hides_nothing_that_a_lane_has_n
             assert!(f.broker.context.broker.consume_progress().has_place_in("G", "T"));
         }
         f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
-        forget(&f, "B").await;
-        let mut adopter = Puller::from_first(&f, "G", "adopter").await;
-        assert_eq!(adopter.pull("T", 1, 0).await.0, ["paid", "refund", "coupon"]);
+        assert_eq!(adopt_after_test_lane(&f).await, ["paid", "refund", "coupon"]);
         f.stop().await;
     }
 }
