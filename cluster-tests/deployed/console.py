@@ -1,6 +1,7 @@
 """Reads single views from the HTTP API and the metrics, at one node or through the balancer."""
 
 import re
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -19,11 +20,14 @@ def path_of(position: Json) -> str:
 
 @contextmanager
 def filling(view: View) -> Iterator[None]:
+    """Gives the view a millisecond of its own, so that no earlier or later step seems to cover it."""
+    time.sleep(0.001)
     try:
         yield
     except Failure as failure:
         view.error = str(failure)
     view.at_ms = now_ms()
+    time.sleep(0.001)
 
 
 @dataclass(frozen=True)

@@ -1,5 +1,6 @@
 """Tests the judges of views and of advice."""
 
+from deployed.console import filling
 from deployed.history import (
     FaultKind,
     Finding,
@@ -18,6 +19,16 @@ from deployed.shop import ORDERS
 from deployed.tests.story import BASE, Story, during
 
 AT_MS = 50_000
+
+
+class Moment(Story):
+    def test_view_is_outside_the_pauses_right_before_and_after_it(self) -> None:
+        before, view = Pause([BASE]), MetricsView(vantage="nodes")
+        before.end()
+        with filling(view):
+            pass
+        after = Pause([BASE])
+        self.assertEqual([before.covers(view.at_ms), after.covers(view.at_ms)], [False, False])
 
 
 class Status(Story):
