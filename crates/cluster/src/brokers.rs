@@ -193,11 +193,10 @@ impl Brokers {
 
     /// Executes a call on one broker.
     pub async fn execute(&self, directory: &Directory, broker: &str, call: &Call) -> Result<Value, Problem> {
-        let addresses = directory.addresses.get(broker).map_or(&[][..], Vec::as_slice);
         match (call.is_action(), self.own_member(directory, broker)) {
             (true, _) => Box::pin(self.act(directory, broker, call)).await,
             (false, Some(member)) => member.execute(call.clone()).await.result,
-            (false, None) => self.query_any(broker, addresses, call).await,
+            (false, None) => self.query_any(directory, broker, call).await,
         }
     }
 
@@ -215,17 +214,17 @@ impl Brokers {
         })
     }
 
-    /// Returns the first answer of the members at these addresses.
-    async fn query_any(&self, broker: &str, addresses: &[String], call: &Call) -> Result<Value, Problem> {
-        if addresses.is_empty() {
-            return Err(no_member(broker));
-        }
-        let queries = addresses.iter().zip(0..).map(|(address, turn)| {
+    /// Returns the first answer of a broker's registered members.
+    async fn query_any(&self, directory: &Directory, broker: &str, call: &Call) -> Result<Value, Problem> {
+        let queries = Vec::from_iter(directory.members(broker).zip(0..).map(|(member, turn)| {
             Box::pin(async move {
                 sleep(NEXT_MEMBER_DELAY * turn).await;
-                self.query_at(broker, address, call).await
+                self.query_member(&member, call).await
             })
-        });
+        }));
+        if queries.is_empty() {
+            return Err(no_member(broker));
+        }
         select_ok(queries).await?.0.result
     }
 
@@ -235,27 +234,18 @@ impl Brokers {
         query: &Call,
     ) -> BoxFuture<'static, Result<Answer, Problem>> {
         let RemoteMember { broker, address, in_own_group } = member;
-        let own = in_own_group.and_then(|node| Some((self.running(broker)?, node)));
-        let Some((own, node)) = own else { return Box::pin(self.query_at(broker, address, query)) };
-        let command = query.to_command();
-        Box::pin(async move { own.ask(node, command).await })
-    }
-
-    /// Executes a query on the member at an address.
-    fn query_at(
-        &self,
-        broker: &str,
-        address: &str,
-        query: &Call,
-    ) -> impl Future<Output = Result<Answer, Problem>> + use<> {
+        if let Some((own, node)) = in_own_group.and_then(|node| Some((self.running(broker)?, node))) {
+            let command = query.to_command();
+            return Box::pin(async move { own.ask(node, command).await });
+        }
         let pool = self.pool.clone();
-        let address = address.to_owned();
+        let address = address.clone();
         let command = query.to_command_for(broker);
-        async move {
+        Box::pin(async move {
             let answer =
                 call(&pool, &address, command).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
             Answer::from_command(&address, answer)
-        }
+        })
     }
 
     async fn act(&self, directory: &Directory, broker: &str, action: &Call) -> Result<Value, Problem> {
