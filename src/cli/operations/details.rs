@@ -13,7 +13,10 @@ const SHOWN_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) fn print(request: &Request, answer: &Value) -> anyhow::Result<()> {
     match request {
-        Request::GetOverview(_) => print_overview(&split_answer(answer)?.0)?,
+        Request::GetOverview(_) => {
+            let (overview, warnings) = split_answer(answer)?;
+            print_overview(&overview, &warnings)?;
+        }
         Request::GetTopic(_) => {
             let topic: Topic = split_answer(answer)?.0;
             print_facts(&topic.summary)?;
@@ -33,7 +36,7 @@ pub(crate) fn print(request: &Request, answer: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print_overview(overview: &Overview) -> anyhow::Result<()> {
+fn print_overview(overview: &Overview, warnings: &[String]) -> anyhow::Result<()> {
     print_table(&Table::of(&overview.brokers))?;
     let mut members = Table::of::<Member>(&[]);
     members.columns.insert(0, "Broker");
@@ -46,7 +49,7 @@ fn print_overview(overview: &Overview) -> anyhow::Result<()> {
         );
     }
     print_section(&members)?;
-    if overview.findings.is_empty() {
+    if overview.findings.is_empty() && warnings.is_empty() {
         print_line("\nNothing needs attention.")?;
     }
     Ok(print_findings(&overview.findings)?)

@@ -62,6 +62,11 @@ fn unknown() -> Cell {
     Cell::Phrase(tr!("cell-unknown"))
 }
 
+/// The figures of a broker group are unknown if none of its members has reported.
+fn reported(broker: &Broker, figure: Cell) -> Cell {
+    if broker.members.is_empty() { unknown() } else { figure }
+}
+
 fn yes_no(is_true: bool) -> Cell {
     Cell::Phrase(if is_true { tr!("cell-yes") } else { tr!("cell-no") })
 }
@@ -93,14 +98,14 @@ rows! {
         "Broker": link(&broker.name, Link::Broker),
         "Leader": broker.leader
             .map_or(State(tr!("cell-none"), Some(Severity::Critical)), |node| Cell::Phrase(tr!("cell-node", node))),
-        "Members": Count(broker.members.len() as u64),
-        "Down": broker.nodes_down(),
-        "Topics": if broker.members.is_empty() { unknown() } else { Count(broker.topics) },
-        "Consumer groups": Count(broker.groups),
-        "Connections": Count(broker.connections),
-        "Stored/s": Rate(broker.throughput.stored),
-        "Delivered/s": Rate(broker.throughput.delivered),
-        "Rejected/s": Rate(broker.throughput.rejected),
+        "Members": reported(broker, Count(broker.members.len() as u64)),
+        "Down": reported(broker, broker.nodes_down()),
+        "Topics": reported(broker, Count(broker.topics)),
+        "Consumer groups": reported(broker, Count(broker.groups)),
+        "Connections": reported(broker, Count(broker.connections)),
+        "Stored/s": reported(broker, Rate(broker.throughput.stored)),
+        "Delivered/s": reported(broker, Rate(broker.throughput.delivered)),
+        "Rejected/s": reported(broker, Rate(broker.throughput.rejected)),
     }
     Member, member {
         "Node": Id(member.node),
