@@ -309,6 +309,33 @@ fn missed_deletion_judges_a_delayed_message_by_the_time_of_its_send() {
 }
 
 #[test]
+fn consumer_on_one_broker_group_keeps_its_offsets_on_all() {
+    let cluster = with_two_groups();
+    let mut on_a = Client::of_a(&cluster);
+    on_a.send("first");
+    on_a.commit("ledger", 1);
+    let mut on_b = Client::of_b(&cluster);
+    on_b.join("ledger", "returning", "CLUSTERING");
+    wait_until("the offset", || cluster.json(1, "group show ledger")["queues"][0]["committed"] == 1);
+    let (status, output) = cluster.run(1, "offset delete ledger Sales --yes");
+    assert!(status != 0 && output.contains("subscribe to Sales on broker-b"), "{status}: {output}");
+    assert_eq!(on_a.offset(request::QUERY_CONSUMER_OFFSET, "ledger"), Some(1));
+}
+
+#[test]
+fn figures_of_a_silent_broker_group_are_unknown() {
+    let mut cluster = with_two_groups();
+    cluster.kill(4);
+    let mut status = String::new();
+    wait_until("the finding", || {
+        status = cluster.run(1, "status").1;
+        status.contains("[broker-silent]")
+    });
+    let row = status.lines().find(|line| line.starts_with("broker-b")).unwrap();
+    assert!(row.split_whitespace().skip(2).all(|cell| cell == "unknown"), "{status}");
+}
+
+#[test]
 fn broker_groups_agree_on_a_drain() {
     let cluster = with_two_groups();
     let join = |mut client: Client, id| {

@@ -282,6 +282,10 @@ impl Admin {
                 Box::pin(awaited::add_group(&fan_out, None, &copy.source)).await?;
                 json!(operation.change().await?)
             }
+            Request::DeleteOffsets(old) if fan_out.directory.addresses.len() > 1 => {
+                Box::pin(lanes::check_deletion(&fan_out, old)).await?;
+                json!(operation.change().await?)
+            }
             Request::CancelDelayed(_) => {
                 let parts = operation.parts::<Cancelled>().await?;
                 let cancelled = parts.iter().map(|part| part.cancelled).sum();

@@ -22,6 +22,8 @@ use crate::node::NodeParts;
 pub(crate) const OVERVIEW_GROUPS_MAX: usize = 10;
 /// A transaction without a producer is reported from this age on. A restart of its producer takes less time.
 const UNDECIDED_MS_MIN: u64 = 300_000;
+/// Giving up a topic is advised only if it has been unread for this long. Its consumers restart or reconnect in less time.
+const ABANDONED_MS_MIN: u64 = 300_000;
 /// A dead letter is reported for this long.
 const DEAD_LETTER_REPORT_MS: i64 = 86_400_000;
 /// Consumers that subscribe differently for longer than this are hardly being deployed.
@@ -309,7 +311,7 @@ pub(crate) fn needs_diagnosis(group: &GroupSummary) -> bool {
 /// Returns the findings of the overview about a consumer group. `details` are `None` if they are not needed, or were late.
 pub(crate) fn of_group(group: &GroupSummary, details: Option<Group>, now_ms: i64) -> Vec<Finding> {
     let mut found = match details {
-        Some(details) => causes_of_lag(&with_present_lag(details, now_ms)),
+        Some(details) => causes_of_lag(&with_present_lag(details, now_ms), now_ms),
         None if needs_diagnosis(group) && group.deferred == 0 => vec![Finding::new(
             FindingName::ConsumerLag,
             Warning,
@@ -559,24 +561,26 @@ fn is_dropped(group: &Group, queue: &QueueProgress) -> bool {
         && group.subscriptions.iter().all(|known| known.topic != queue.topic)
 }
 
-fn of_dropped_topics(group: &Group) -> Vec<Finding> {
-    let dropped: BTreeSet<_> =
-        group.queues.iter().filter(|queue| is_dropped(group, queue)).map(|queue| &queue.topic).collect();
-    let remedy = match group.summary.lane.is_some() || group.lanes.iter().any(|lane| !lane.has_ended) {
-        true => tr!("finding-topic-unsubscribed-lane-remedy"),
-        false => tr!("finding-topic-unsubscribed-remedy"),
+fn of_dropped_topics(group: &Group, now_ms: i64) -> Vec<Finding> {
+    let mut dropped: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for queue in group.queues.iter().filter(|queue| is_dropped(group, queue)) {
+        dropped.entry(&queue.topic).or_default().push(queue);
+    }
+    let has_lanes = group.summary.lane.is_some() || group.lanes.iter().any(|lane| !lane.has_ended);
+    let finding = |(topic, queues): (&String, Vec<&QueueProgress>)| {
+        let waiting_ms = queues.iter().map(|queue| queue.lag_ms).max().unwrap_or(0);
+        let since_pulls = queues.iter().filter_map(|queue| Some(now_ms.abs_diff(queue.pulled_ms?)));
+        let remedy = if since_pulls.fold(waiting_ms, u64::min) < ABANDONED_MS_MIN {
+            tr!("finding-topic-unsubscribed-recent-remedy")
+        } else if has_lanes {
+            tr!("finding-topic-unsubscribed-lane-remedy")
+        } else {
+            tr!("finding-topic-unsubscribed-remedy")
+        };
+        let text = tr!("finding-topic-unsubscribed", group = group.summary.name, topic);
+        Finding::new(FindingName::TopicUnsubscribed, Info, text, remedy)
     };
-    dropped
-        .into_iter()
-        .map(|topic| {
-            Finding::new(
-                FindingName::TopicUnsubscribed,
-                Info,
-                tr!("finding-topic-unsubscribed", group = group.summary.name, topic),
-                &remedy,
-            )
-        })
-        .collect()
+    dropped.into_iter().map(finding).collect()
 }
 
 /// Returns a sentence about the queue that different subscriptions may block, because its consumer cannot defer messages.
@@ -606,7 +610,7 @@ fn with_present_lag(mut group: Group, now_ms: i64) -> Group {
 
 /// Returns the causes of a lag that only the details of a consumer group show. A queue is suspected only if the cluster, the
 /// settings and the connections explain nothing.
-fn causes_of_lag(group: &Group) -> Vec<Finding> {
+fn causes_of_lag(group: &Group, now_ms: i64) -> Vec<Finding> {
     let mut found = Vec::new();
     for topic in &group.unreadable_topics {
         found.push(Finding::new(
@@ -669,7 +673,7 @@ fn causes_of_lag(group: &Group) -> Vec<Finding> {
     if needs_diagnosis(&rest.summary) && found.is_empty() {
         found.push(cause_of_lag(&rest));
     }
-    found.extend(of_dropped_topics(group));
+    found.extend(of_dropped_topics(group, now_ms));
     found
 }
 
@@ -690,7 +694,7 @@ fn without_explained_lag(group: &Group) -> Group {
 /// Adds the present lag to a group's history, and says why the group lags.
 pub(crate) fn diagnosed(group: Group, now_ms: i64) -> Group {
     let group = with_present_lag(group, now_ms);
-    let mut found = causes_of_lag(&group);
+    let mut found = causes_of_lag(&group, now_ms);
     found.extend(evident_findings(&group.summary, now_ms));
     found.retain(|finding| group.leaderless_brokers.is_empty() || holds_without_leader(finding));
     for topic in group.held_topics.iter().filter(|_| group.summary.lag > 0) {
@@ -991,6 +995,23 @@ mod tests {
             group.summary.consumers = 0;
         });
         assert_eq!(of_departed, ["no-consumers"]);
+    }
+
+    #[test]
+    fn deleting_offsets_is_advised_only_for_a_topic_that_has_been_unread_for_minutes() {
+        let is_advised = |lag_ms, pulled_ms| {
+            let group = Group {
+                summary: GroupSummary { consumers: 1, ..Default::default() },
+                subscriptions: vec![Subscription { topic: "U".into(), ..Default::default() }],
+                queues: vec![QueueProgress { lag: 1, lag_ms, pulled_ms, ..Default::default() }],
+                ..Default::default()
+            };
+            of_dropped_topics(&group, 1_000_000)[0].remedy.contains("offset delete")
+        };
+        assert!(is_advised(600_000, None));
+        assert!(is_advised(600_000, Some(500_000)));
+        assert!(!is_advised(2000, None), "its consumers may be reconnecting");
+        assert!(!is_advised(600_000, Some(998_000)), "its consumers were behind until a moment ago");
     }
 
     #[test]

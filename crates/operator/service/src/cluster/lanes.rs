@@ -1,9 +1,11 @@
-//! Checks the creation of a lane, a copy of offsets, and the id of a consumer to drain, against the whole cluster. Clients create
-//! a consumer group only on the broker groups that they use, so no single broker group knows whether a name is taken or misspelled.
+//! Checks the creation of a lane, a copy or deletion of offsets, and the id of a consumer to drain, against the whole cluster. Clients
+//! reach only the broker groups that they use, so no single one knows all consumers, or whether a name is taken or misspelled.
 
 use raftmq_api::text::quoted;
 use raftmq_api::tr;
-use raftmq_api::{ChangeGroup, CopyOffsets, CreateGroup, GetGroup, Group, Problem, ProblemKind};
+use raftmq_api::{
+    ChangeGroup, CopyOffsets, CreateGroup, DeleteOffsets, GetGroup, Group, Problem, ProblemKind,
+};
 use raftmq_cluster::call::Call;
 use raftmq_cluster::fan_out::FanOut;
 
@@ -57,6 +59,24 @@ pub(super) async fn check_drain(fan_out: &FanOut<'_>, change: &ChangeGroup) -> R
                  consumers",
             change.group,
             quoted(id)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// A consumer may have reached only some broker groups so far, and the others would delete its offsets.
+pub(super) async fn check_deletion(fan_out: &FanOut<'_>, old: &DeleteOffsets) -> Result<(), Problem> {
+    let parts = fan_out.execute::<Group>(None, Call::of(GetGroup { group: old.group.clone() })).await;
+    match parts
+        .iter()
+        .flatten()
+        .find(|(_, part)| part.subscriptions.iter().any(|known| known.topic == old.topic))
+    {
+        Some((broker, _)) => Err(ProblemKind::Refused.with(tr!(
+            "answer-offsets-in-use",
+            group = old.group,
+            topic = old.topic,
+            broker
         ))),
         None => Ok(()),
     }
