@@ -54,12 +54,21 @@ impl Position {
 /// The queues that a consumer has pulled from their stored offsets over one channel.
 #[derive(Default)]
 pub(crate) struct ResumedQueues {
+    /// The Raft term to which the rest applies.
+    term: u64,
     positions: HashMap<QueueKey, Position>,
     /// The offsets from which the consumer was sent back. Each becomes 0 when the consumer has reached it again.
     former: HashMap<QueueKey, u64>,
 }
 
 impl ResumedQueues {
+    /// Forgets the earlier terms. A connection can outlast another member's leadership, during which the consumer pulled there.
+    pub(crate) fn enter_term(&mut self, term: u64) {
+        if term != self.term {
+            *self = Self { term, ..Self::default() };
+        }
+    }
+
     pub(crate) fn has_group(&self, group: &str) -> bool {
         let group = hash_of(group);
         self.positions.keys().any(|key| key.group == group)

@@ -158,17 +158,21 @@ impl TestCluster {
         self.client(new).await
     }
 
+    pub(super) async fn move_leadership_to(&self, at: usize) {
+        loop {
+            let leader = self.leader().await;
+            if leader == at {
+                return;
+            }
+            self.members[leader].1.transfer_leadership(Some(at as u64 + 1)).await;
+            self.wait_until(|cluster| cluster.members[leader].0.context.leader_term().is_err()).await;
+        }
+    }
+
     /// Stops all members but the first, and waits until the first one neither leads nor is connected to the others.
     pub(super) async fn stop_majority(&mut self) {
         // A leader that stops would hand over to the first member, which could begin to serve after the wait below has ended.
-        loop {
-            let leader = self.leader().await;
-            if leader == 0 {
-                break;
-            }
-            self.members[leader].1.transfer_leadership(Some(1)).await;
-            self.wait_until(|cluster| cluster.members[leader].0.context.leader_term().is_err()).await;
-        }
+        self.move_leadership_to(0).await;
         for (broker, group) in self.members.split_off(1) {
             broker.shutdown().await;
             group.shutdown().await;

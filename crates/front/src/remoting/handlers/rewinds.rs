@@ -1,9 +1,8 @@
 //! Moves an old C++ consumer back to its consumer group's offset when its send-backs may have been lost.
 //!
 //! Up to 1.2.4 that client goes on after a failed send-back, even one that never reached a broker. So the broker believes its
-//! position in a queue only after it has pulled from the stored offset over the same channel. A new connection and a new leader
-//! both mean a new channel. The client addresses a send-back to the store host in its message, so that has to be the
-//! address from which it pulls.
+//! position in a queue only after it has pulled from the stored offset over the same channel and in the same Raft term. The
+//! client addresses a send-back to the store host in its message, so that has to be the address from which it pulls.
 //!
 //! The messages up to its former position come again as retries. The client tracks messages by their offsets, so the end of a
 //! first delivery would also commit a second one from the same queue.
@@ -43,6 +42,7 @@ impl<'a> DoubtedPosition<'a> {
         let broker = &context.broker;
         let queue_id = queue_id.try_into().ok()?;
         let mut stored = broker.offsets().get(group, topic, queue_id);
+        channel.resumed_queues.lock().enter_term(context.replica.role().term);
         let belief = channel.resumed_queues.lock().judge(queue, stored, context.process.uptime_ms());
         match belief {
             Belief::Believed => return None,

@@ -359,6 +359,27 @@ async fn old_cpp_consumer_goes_back_to_the_stored_offset_on_a_new_connection_or_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_goes_back_when_a_former_leader_leads_again() {
+    let cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let mut client = cluster.client(at).await;
+    for _ in 0..5 {
+        client.call_ok(send("T", "x")).await;
+    }
+    assert!(cluster.members[at].0.context.replica.wait_until_visible().await);
+    assert_eq!(pull_and_commit(&mut client, 63, 0).await, (response::SUCCESS, 5));
+    let follower = &cluster.members[(at + 1) % 3].0.context.broker;
+    wait_until(|| follower.offsets().get(CONSUMER_GROUP, "T", 0) == Some(0)).await;
+
+    // Meanwhile the consumer reads from the other leader, and drops a failed message there.
+    cluster.transfer_leadership().await;
+    cluster.move_leadership_to(at).await;
+    commit_as_old_cpp(&mut client, "5").await;
+    assert_eq!(pull_and_commit(&mut client, 63, 5).await, (response::PULL_RETRY_IMMEDIATELY, 0));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_message_of_old_cpp_client_is_in_the_log_although_the_disk_is_full() {
     let disk = FakeUsageDisk::default();
     let cluster = TestCluster::start_in_worlds(&[], |_| disk.world()).await;
