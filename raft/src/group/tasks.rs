@@ -251,6 +251,7 @@ impl GroupInner {
             foreign_hellos,
             pending_reason: self.pending_reason.clone(),
             awaits_founding: self.awaits_founding.clone(),
+            was_added: false.into(),
         }
     }
 }

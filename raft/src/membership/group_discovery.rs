@@ -108,6 +108,8 @@ pub(crate) struct GroupDiscovery {
     pub(crate) pending_reason: Arc<Mutex<Option<String>>>,
     /// True while this directory may found the group, and has found no trace of an existing one.
     pub(crate) awaits_founding: Arc<AtomicBool>,
+    /// True if a leader has added this directory since the start. Its empty log then says nothing about the group's use.
+    pub(crate) was_added: AtomicBool,
 }
 
 /// A node's hello and its reply to a membership query.
@@ -303,8 +305,8 @@ impl GroupDiscovery {
         // Members that run together cannot give up a used group one by one. A majority knows of its use.
         let is_fellow =
             |theirs: &Hello| theirs.group == Some(own.group) && theirs.id != self.peer_registry.id();
-        let may_yield =
-            own.is_sole_member || own.is_unused() && !own.has_leader || !answers.iter().any(is_fellow);
+        let is_idle = own.is_unused() && !own.has_leader && !self.was_added.load(Ordering::Relaxed);
+        let may_yield = own.is_sole_member || is_idle || !answers.iter().any(is_fellow);
         answers.iter().find_map(|theirs| {
             let group = theirs.group?;
             let event = if theirs.claim.map_or(group.is_later_than(own.group), |claim| claim.replaces(&own)) {
@@ -388,7 +390,10 @@ impl GroupDiscovery {
             }
             let (group, founders) = match next {
                 DiscoveryStep::JoinAsFounder(group, founders) => (group, Some(founders)),
-                DiscoveryStep::Join(group) => (group, None),
+                DiscoveryStep::Join(group) => {
+                    self.was_added.store(true, Ordering::Relaxed);
+                    (group, None)
+                }
                 DiscoveryStep::Bootstrap(members) => {
                     let (group, founders) = self.create_group(members)?;
                     (group, Some(founders))
