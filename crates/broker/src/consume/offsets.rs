@@ -255,9 +255,8 @@ impl PendingOffsets {
         Ok(CommitOutcome::Pending)
     }
 
-    /// Asks for all pending offsets to be proposed immediately. The returned channel gets the result. If it closes without one,
-    /// the outcome is unknown.
-    pub fn request_flush(&self) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
+    /// Asks for all pending offsets to be proposed immediately. The returned future waits for the result.
+    pub fn request_flush(&self) -> Result<impl Future<Output = Result<(), Error>> + Send + use<>, Error> {
         let mut table = self.table();
         if table.waiters.len() >= self.max {
             return Err(LimitReached::OffsetRequests(self.max).into());
@@ -266,7 +265,13 @@ impl PendingOffsets {
         table.waiters.push(sender);
         self.urgent.notify_one();
         self.added.notify_one();
-        Ok(outcome)
+        Ok(async { outcome.await.map_err(|_| Error::OutcomeUnknown("the leader changed".to_owned()))? })
+    }
+
+    /// Returns true if a group's offset for a queue is pending, and the log has no earlier one.
+    pub(crate) fn is_first_pending(&self, group: &str, topic: &str, queue_id: u32) -> bool {
+        self.committed.get(group, topic, queue_id).is_none()
+            && self.table().get_mut(group, topic, queue_id).is_some()
     }
 
     /// Returns a group's offset for a queue, whether it is pending or committed.
@@ -653,6 +658,7 @@ impl PendingOffsetTable {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use raftmq_raft::Table as _;
 
     use super::*;
@@ -736,7 +742,7 @@ mod tests {
         let (role, watched) = watch::channel(leader_role(1));
         let offsets = pending_with(&Limits::default(), TableLimits::default(), watched);
         offsets.commit_offset("g", "t", 0, 5).unwrap();
-        let mut outcome = offsets.request_flush().unwrap();
+        let outcome = offsets.request_flush().unwrap();
         let round = offsets.next_proposal_round();
         offsets.check_term(round.term).unwrap();
         role.send_replace(leader_role(3));
@@ -744,7 +750,7 @@ mod tests {
         drop(round);
         assert_eq!(offsets.get("g", "t", 0), None);
         assert!(commits(&offsets).is_empty());
-        assert_eq!(outcome.try_recv(), Err(oneshot::error::TryRecvError::Closed), "the outcome is unknown");
+        assert!(matches!(outcome.now_or_never(), Some(Err(Error::OutcomeUnknown(_)))));
     }
 
     #[test]

@@ -154,10 +154,7 @@ pub(super) async fn update_offset(call: &Call, request: &pb::UpdateOffsetRequest
         queue_id,
         offset,
     )? {
-        offsets
-            .request_flush()?
-            .await
-            .map_err(|_| Error::OutcomeUnknown("the leader has changed".to_owned()))??;
+        offsets.request_flush()?.await?;
     }
     answer_ok()
 }

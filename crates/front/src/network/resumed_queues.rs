@@ -84,6 +84,10 @@ impl ResumedQueues {
         is_first
     }
 
+    pub(crate) fn forget(&mut self, key: QueueKey) {
+        self.positions.remove(&key);
+    }
+
     pub(crate) fn rewind(&mut self, key: QueueKey, from: u64) {
         if self.former.len() >= RESUMED_QUEUES_MAX {
             self.former.clear();

@@ -21,6 +21,8 @@ pub enum PullClient {
     Ordinary,
     /// It is like the ordinary one, but a broadcaster may keep its old offset or lose both.
     OldJava,
+    /// It is like the ordinary one, but drops failed messages, and gets them again only by going back to the stored offset.
+    OldCpp,
     /// It only pulls from the new offset, and goes on processing and committing the old messages.
     LitePull,
 }

@@ -32,7 +32,7 @@ use super::request::{PullRequest, PullResult, PullValidator, ValidPull};
 use super::scan::{PullAction, PullStatus, QueueSearch, Reach, ScanResult, find};
 use crate::consume::deploy::DeliveryControl;
 use crate::consume::offsets::PendingOffsets;
-use crate::consume::old_offsets::{GroupPlace, PullPosition, Restart};
+use crate::consume::old_offsets::{GroupPlace, PullClient, PullPosition, Restart};
 use crate::counters::tasks::Task;
 use crate::counters::traffic::Traffic;
 use crate::error::Error;
@@ -163,6 +163,14 @@ impl PullService {
             // This must come before `find_reset`. The commit offset in this pull may be from before an operator's offset reset.
             // Such a commit is ignored only while the reset is pending, and `find_reset` may mark the reset as done.
             self.commit_offset(pull, &valid_pull)?;
+            if pull.client == PullClient::OldCpp
+                && self.offsets.is_first_pending(&pull.group.name, pull.topic, valid_pull.queue_id)
+            {
+                // The next leader needs this offset to send the consumer back.
+                before_waiting();
+                self.offsets.request_flush()?.await?;
+                replica.leader_term()?;
+            }
         }
         let hold = pull.hold.min(PULL_HOLD_MAX);
         let may_hold = !hold.is_zero();

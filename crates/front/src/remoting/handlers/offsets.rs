@@ -187,8 +187,7 @@ fn commit(
     };
     Ok(async move {
         if let Some(outcome) = outcome {
-            let unknown = |_| Refusal::outcome_unknown("the leader changed");
-            outcome.await.map_err(unknown)??;
+            outcome.await?;
         }
         Reply::empty()
     })

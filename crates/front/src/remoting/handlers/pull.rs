@@ -95,7 +95,7 @@ pub(crate) async fn serve_pull(
         .then(|| LongPoll::new(starter, consumer_group));
     if let Some(position) = DoubtedPosition::of(context, channel, command, consumer_group, topic, *queue_id)
         && context.leader_term().is_ok()
-        && let Some(offset) = position.check_pull(&mut header)
+        && let Some(offset) = position.check_pull(context, &mut header)
     {
         let remark = "the consumer may have dropped failed messages, so it goes back to the stored offset";
         channel.append(|out| write_retry_reply(out, command.opaque, command.serialization, offset, remark));
@@ -178,6 +178,8 @@ fn pull_request_from_header<'a>(
             PullClient::LitePull
         } else if command.language == language::JAVA && command.version < FIRST_JAVA_THAT_REMEMBERS {
             PullClient::OldJava
+        } else if command.is_from_old_cpp() {
+            PullClient::OldCpp
         } else {
             PullClient::Ordinary
         },

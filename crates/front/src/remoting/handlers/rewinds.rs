@@ -1,8 +1,9 @@
 //! Moves an old C++ consumer back to its consumer group's offset when its send-backs may have been lost.
 //!
 //! Up to 1.2.4 that client goes on after a failed send-back, even one that never reached a broker. So the broker believes its
-//! position in a queue only after it has pulled from the stored offset over the same channel and in the same Raft term. The
-//! client addresses a send-back to the store host in its message, so that has to be the address from which it pulls.
+//! position in a queue only after it has pulled from the stored offset over the same channel, and only until the Raft term ends
+//! or it pulls over another channel. The client addresses a send-back to the store host in its message, so that has to be the
+//! address from which it pulls.
 //!
 //! The messages up to its former position come again as retries. The client tracks messages by their offsets, so the end of a
 //! first delivery would also commit a second one from the same queue.
@@ -70,8 +71,16 @@ impl<'a> DoubtedPosition<'a> {
 
     /// Returns the offset to which the consumer has to go back, or `None` if its pull can proceed. The first pull in a queue
     /// is made to commit its own start, so that there is an offset to go back to.
-    pub(super) fn check_pull(self, pull: &mut PullHeader<'_>) -> Option<i64> {
-        if self.stored.is_none() && self.settings.is_some_and(|own| own.model == MessageModel::Clustering) {
+    pub(super) fn check_pull(self, context: &GroupContext, pull: &mut PullHeader<'_>) -> Option<i64> {
+        let model = self.settings.map(|own| own.model);
+        let may_share_queues = model.is_none_or(|model| model == MessageModel::Clustering);
+        if may_share_queues {
+            // The consumer can return to an earlier connection, which knows nothing of the messages that it drops on this one.
+            for channel in context.connections.of_host(self.channel.peer.ip()) {
+                channel.resumed_queues.lock().forget(self.queue);
+            }
+        }
+        if self.stored.is_none() && model == Some(MessageModel::Clustering) {
             pull.sys_flag |= pull_flag::COMMIT_OFFSET;
             pull.commit_offset = pull.queue_offset;
         }
@@ -84,7 +93,7 @@ impl<'a> DoubtedPosition<'a> {
             }
             None => {
                 let is_first = self.channel.resumed_queues.lock().resume(self.queue);
-                if is_first && self.settings.is_none_or(|own| own.model == MessageModel::Clustering) {
+                if is_first && may_share_queues {
                     tracing::warn!(
                         event = "outdated-client", client = %self.channel.peer, group = %pull.consumer_group,
                         "a push consumer of the C++ client up to 1.2.4, or of the Python package rocketmq, can drop failed \

@@ -312,12 +312,7 @@ async fn old_cpp_consumer_goes_back_to_the_stored_offset_on_a_new_connection_or_
     let cluster = TestCluster::start().await;
     let at = cluster.leader().await;
     let stored = |at: usize| cluster.members[at].0.context.broker.offsets().get(CONSUMER_GROUP, "T", 0);
-    let mut client = cluster.client(at).await;
-    for _ in 0..5 {
-        client.call_ok(send("T", "x")).await;
-    }
-    assert!(cluster.members[at].0.context.replica.wait_until_visible().await);
-    assert_eq!(pull_and_commit(&mut client, 63, 0).await, (response::SUCCESS, 5));
+    let mut client = start_old_cpp_consumer(&cluster, at).await;
     commit_as_old_cpp(&mut client, "1").await;
     assert_eq!(stored(at), Some(1));
 
@@ -358,18 +353,47 @@ async fn old_cpp_consumer_goes_back_to_the_stored_offset_on_a_new_connection_or_
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_cpp_consumer_goes_back_when_a_former_leader_leads_again() {
-    let cluster = TestCluster::start().await;
-    let at = cluster.leader().await;
+/// Returns the connection over which an old C++ consumer has pulled the first five messages of a queue.
+async fn start_old_cpp_consumer(cluster: &TestCluster, at: usize) -> Client {
     let mut client = cluster.client(at).await;
     for _ in 0..5 {
         client.call_ok(send("T", "x")).await;
     }
     assert!(cluster.members[at].0.context.replica.wait_until_visible().await);
     assert_eq!(pull_and_commit(&mut client, 63, 0).await, (response::SUCCESS, 5));
-    let follower = &cluster.members[(at + 1) % 3].0.context.broker;
-    wait_until(|| follower.offsets().get(CONSUMER_GROUP, "T", 0) == Some(0)).await;
+    client
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_of_old_cpp_consumer_is_in_the_log_before_it_gets_a_message() {
+    let cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let _client = start_old_cpp_consumer(&cluster, at).await;
+    assert_eq!(cluster.members[at].0.state().offsets.get(CONSUMER_GROUP, "T", 0), Some(0));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_goes_back_when_it_returns_to_an_earlier_connection() {
+    let cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let mut client = start_old_cpp_consumer(&cluster, at).await;
+    commit_as_old_cpp(&mut client, "5").await;
+    client.call_ok(send("T", "dropped")).await;
+    assert!(cluster.members[at].0.context.replica.wait_until_visible().await);
+
+    let mut through_follower = cluster.client((at + 1) % 3).await;
+    assert_eq!(pull_and_commit(&mut through_follower, 63, 5).await, (response::SUCCESS, 6));
+    commit_as_old_cpp(&mut client, "6").await;
+    assert_eq!(pull_and_commit(&mut client, 63, 6).await, (response::PULL_RETRY_IMMEDIATELY, 5));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_cpp_consumer_goes_back_when_a_former_leader_leads_again() {
+    let cluster = TestCluster::start().await;
+    let at = cluster.leader().await;
+    let mut client = start_old_cpp_consumer(&cluster, at).await;
 
     // Meanwhile the consumer reads from the other leader, and drops a failed message there.
     cluster.transfer_leadership().await;
