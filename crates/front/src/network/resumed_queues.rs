@@ -11,6 +11,8 @@ const UNDONE_MS: u64 = 4_500;
 const SAMPLE_INTERVAL_MS: u64 = 1_000;
 /// A consumer commits its queues every few seconds. If it has left one alone for this long, another consumer has had it since.
 const ABANDONED_MS: u64 = 60_000;
+/// Two consumers can pull one queue at the same time. Without a pause between takeovers, each would keep sending the other back.
+const TAKEOVER_PAUSE_MS: u64 = 60_000;
 
 /// The hashes of a consumer group and of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -59,6 +61,8 @@ pub(crate) struct ResumedQueues {
     positions: HashMap<QueueKey, Position>,
     /// The offsets from which the consumer was sent back. Each becomes 0 when the consumer has reached it again.
     former: HashMap<QueueKey, u64>,
+    /// The times at which this channel last took each queue over from the other channels of its host.
+    takeovers_ms: HashMap<QueueKey, u64>,
 }
 
 impl ResumedQueues {
@@ -82,6 +86,18 @@ impl ResumedQueues {
         }
         self.positions.insert(key, Position::default());
         is_first
+    }
+
+    /// Returns true if the other channels of this host have to forget the queue.
+    pub(crate) fn take_over(&mut self, key: QueueKey, now_ms: u64) -> bool {
+        if self.takeovers_ms.get(&key).is_some_and(|last_ms| now_ms < last_ms + TAKEOVER_PAUSE_MS) {
+            return false;
+        }
+        if self.takeovers_ms.len() >= RESUMED_QUEUES_MAX {
+            self.takeovers_ms.clear();
+        }
+        self.takeovers_ms.insert(key, now_ms);
+        true
     }
 
     pub(crate) fn forget(&mut self, key: QueueKey) {

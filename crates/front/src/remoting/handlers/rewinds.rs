@@ -74,7 +74,9 @@ impl<'a> DoubtedPosition<'a> {
     pub(super) fn check_pull(self, context: &GroupContext, pull: &mut PullHeader<'_>) -> Option<i64> {
         let model = self.settings.map(|own| own.model);
         let may_share_queues = model.is_none_or(|model| model == MessageModel::Clustering);
-        if may_share_queues {
+        if may_share_queues
+            && self.channel.resumed_queues.lock().take_over(self.queue, context.process.uptime_ms())
+        {
             // The consumer can return to an earlier connection, which knows nothing of the messages that it drops on this one.
             for channel in context.connections.of_host(self.channel.peer.ip()) {
                 channel.resumed_queues.lock().forget(self.queue);

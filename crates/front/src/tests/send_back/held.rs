@@ -374,7 +374,7 @@ async fn start_of_old_cpp_consumer_is_in_the_log_before_it_gets_a_message() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_cpp_consumer_goes_back_when_it_returns_to_an_earlier_connection() {
+async fn old_cpp_consumer_goes_back_once_when_it_returns_to_an_earlier_connection() {
     let cluster = TestCluster::start().await;
     let at = cluster.leader().await;
     let mut client = start_old_cpp_consumer(&cluster, at).await;
@@ -386,6 +386,17 @@ async fn old_cpp_consumer_goes_back_when_it_returns_to_an_earlier_connection() {
     assert_eq!(pull_and_commit(&mut through_follower, 63, 5).await, (response::SUCCESS, 6));
     commit_as_old_cpp(&mut client, "6").await;
     assert_eq!(pull_and_commit(&mut client, 63, 6).await, (response::PULL_RETRY_IMMEDIATELY, 5));
+    assert_eq!(pull_and_commit(&mut client, 63, 5).await, (response::PULL_RETRY_IMMEDIATELY, 6));
+
+    // The connections could also belong to two consumers, which must not keep sending each other back.
+    for next in 7..10 {
+        client.call_ok(send("T", "x")).await;
+        assert!(cluster.members[at].0.context.replica.wait_until_visible().await);
+        let mut ahead = from_cpp(63, pull("T", next - 1, 0, "*"));
+        ahead.ext.set("sysFlag", "5").set("commitOffset", "5");
+        through_follower.call_ok(ahead.clone()).await;
+        client.call_ok(ahead).await;
+    }
     cluster.stop().await;
 }
 
