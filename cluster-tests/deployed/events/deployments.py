@@ -9,7 +9,7 @@ from abc import abstractmethod
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from lib.commands import retry, wait_until
+from lib.commands import Failure, retry, wait_until
 
 from deployed.application import Application, Consumer, Version
 from deployed.events.event import Event
@@ -158,9 +158,19 @@ class Drain(Deployment):
             return [client["id"] for client in operator.get(f"/groups/{group}")["clients"]]
 
         old = application.billers[0]
-        # A gRPC client backs off during an outage, and may not have returned yet.
-        wait_until(lambda: old.client_id in client_ids(), f"{old.instance.name} is connected")
-        operator.command("group", "change", group, "--drain", old.client_id)
+
+        def drain_when_connected() -> None:
+            # A gRPC client backs off during an outage, and may not have returned yet.
+            wait_until(lambda: old.client_id in client_ids(), f"{old.instance.name} is connected")
+            operator.command("group", "change", group, "--drain", old.client_id)
+
+        try:
+            drain_when_connected()
+        except Failure as failure:
+            # The refusal is right if a replica has just left the client's node, and has disconnected it.
+            if "has no connected consumer" not in str(failure) or old.client_id in client_ids():
+                raise
+            drain_when_connected()
         wait_until(lambda: drains().get(old.client_id), f"{old.instance.name} is drained")
         old.instance.drained_ms = now_ms()
         time.sleep(STEP_SECONDS)
