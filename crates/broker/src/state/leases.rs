@@ -69,10 +69,11 @@ impl LeaseTerms {
         self.is_revised() && self.invisible_ms <= DOUBTED_LEASE_MS
     }
 
-    /// Returns the owner and the id of a push consumer's answer, unless the lease is confirmed.
+    /// Returns the owner and the id of a push consumer's answer, unless the lease is confirmed or was ended on
+    /// purpose. The proof of an answer must not bring such a lease back.
     pub(crate) fn unconfirmed_answer(&self) -> Option<(u32, u32)> {
         let is_open = self.ends_with_owner && (!self.is_revised() || self.is_interrupted());
-        self.owner.zip(self.attempt_id).filter(|_| is_open)
+        self.owner.zip(self.attempt_id).filter(|_| is_open && self.invisible_ms > 0)
     }
 
     fn revised(&self, now_ms: i64, invisible_ms: u32) -> Self {
@@ -254,6 +255,22 @@ mod tests {
             }
             prop_assert_eq!(QueueLeases::new(0, false, queue.leases().copied()), queue);
         }
+    }
+
+    /// A pull consumer's commit ends the lease of a carried message by changing only its invisible time.
+    #[test]
+    fn lease_that_was_ended_on_purpose_awaits_no_proof() {
+        let delivered = LeaseTerms {
+            invisible_ms: 60_000,
+            owner: Some(1),
+            ends_with_owner: true,
+            attempt_id: Some(2),
+            ..LeaseTerms::default()
+        };
+        let leases = [delivered, delivered.doubted(5), delivered.confirmed(5)];
+        assert_eq!(leases.map(|terms| terms.unconfirmed_answer()), [Some((1, 2)), Some((1, 2)), None]);
+        let ended = leases.map(|terms| LeaseTerms { invisible_ms: 0, ..terms });
+        assert_eq!(ended.map(|terms| terms.unconfirmed_answer()), [None; 3]);
     }
 
     #[test]
