@@ -105,6 +105,9 @@ fn lane_that_was_deleted_and_created_again_runs_on_a_returning_broker_group() {
     });
     cluster.run(1, "group create canary --lane-of ledger --lane-rule 20%");
     cluster.start(&[4]);
+    wait_until("the return of broker-b", || {
+        cluster.json(1, "group show ledger")["brokers"] == json!(["broker-a", "broker-b"])
+    });
     cluster.succeed(1, "group create later");
     wait_until("broker-b", || {
         cluster.json(1, "group show later")["brokers"] == json!(["broker-a", "broker-b"])
