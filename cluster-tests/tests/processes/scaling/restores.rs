@@ -105,13 +105,14 @@ fn lane_that_was_deleted_and_created_again_runs_on_a_returning_broker_group() {
     });
     cluster.run(1, "group create canary --lane-of ledger --lane-rule 20%");
     cluster.start(&[4]);
-    wait_until("the return of broker-b", || {
-        cluster.json(1, "group show ledger")["brokers"] == json!(["broker-a", "broker-b"])
-    });
+    let wait_for_broker_b = |group: &str| {
+        wait_until(&format!("{group} on broker-b"), || {
+            cluster.json(1, &format!("group show {group}"))["brokers"] == json!(["broker-a", "broker-b"])
+        });
+    };
+    wait_for_broker_b("ledger");
     cluster.succeed(1, "group create later");
-    wait_until("broker-b", || {
-        cluster.json(1, "group show later")["brokers"] == json!(["broker-a", "broker-b"])
-    });
+    wait_for_broker_b("later");
     FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
     let lane = &lanes(&cluster, 4)[0];
     assert!(lane["rule"] == "20%" && lane["has_ended"] == false, "{lane}");
