@@ -58,10 +58,10 @@ impl LeaseTerms {
         self.visible_ms() <= now_ms || self.since_ms > now_ms.saturating_add(CLOCK_ERROR_MAX_MS)
     }
 
-    /// Returns true if the leader has confirmed, doubted or interrupted the delivery. A consumer's own change
-    /// of the invisible time clears `ends_with_owner`.
+    /// Returns true if the leader has confirmed, doubted or interrupted the delivery, or if a pull consumer's
+    /// commit has ended it. A consumer's own change of the invisible time clears `ends_with_owner`.
     pub(crate) fn is_revised(&self) -> bool {
-        self.ends_with_owner && self.since_ms != self.popped_ms
+        self.ends_with_owner && (self.since_ms != self.popped_ms || self.invisible_ms == 0)
     }
 
     /// Returns true if the lease ends although no listener may have seen the message.
@@ -259,7 +259,7 @@ mod tests {
 
     /// A pull consumer's commit ends the lease of a carried message by changing only its invisible time.
     #[test]
-    fn lease_that_was_ended_on_purpose_awaits_no_proof() {
+    fn lease_that_was_ended_on_purpose_is_interrupted_and_awaits_no_proof() {
         let delivered = LeaseTerms {
             invisible_ms: 60_000,
             owner: Some(1),
@@ -271,6 +271,9 @@ mod tests {
         assert_eq!(leases.map(|terms| terms.unconfirmed_answer()), [Some((1, 2)), Some((1, 2)), None]);
         let ended = leases.map(|terms| LeaseTerms { invisible_ms: 0, ..terms });
         assert_eq!(ended.map(|terms| terms.unconfirmed_answer()), [None; 3]);
+        // Only an unrevised lease can be doubted, which would open it to a proof again.
+        assert_eq!(ended.map(|terms| terms.is_revised()), [true; 3]);
+        assert_eq!(ended.map(|terms| terms.is_interrupted()), [true; 3]);
     }
 
     #[test]
