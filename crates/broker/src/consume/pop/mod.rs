@@ -17,6 +17,7 @@
 //! | `expiry` | the leader's task that ends leases |
 //! | `expiry_scan` | finds the leases that have ended, and copies their messages |
 //! | `confirmations` | knows which answers have reached their push consumers |
+//! | `inherited` | ends the leases of push consumers after a restore or a recovery |
 //! | `service` | the operations |
 //! | [`assignment`] | the queues of a consumer that lets the broker assign them |
 
@@ -26,6 +27,7 @@ mod confirmations;
 mod expiry;
 mod expiry_scan;
 mod inbox;
+mod inherited;
 mod open_rounds;
 mod parts;
 mod plan;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use raftmq_raft::Purpose;
 use raftmq_store::{Arrival, LogSlice};
 use tokio::sync::oneshot;
@@ -12,6 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::confirmations::{AnswerReport, AnswerState};
 use super::expiry::{Expiry, ExpirySchedule, MembersOf};
 use super::inbox::{Input, TermsChange};
+use super::inherited::InheritedLeases;
 use super::parts::RoundParts;
 use super::plan::PlanSources;
 use super::push_batch;
@@ -446,10 +448,11 @@ impl LeaderTask for PopTask<'_> {
         let parts = &self.service.parts;
         let schedule = ExpirySchedule::new();
         let expiry = || Expiry::new(parts, self.members_of, &schedule);
+        let inherited = InheritedLeases::of(&parts.sources.replica);
         tokio::select! {
             biased;
             () = Rounds::new(parts, &schedule).run(leadership.clone(), parts.inbox.open()) => {}
-            () = expiry().run(leadership.clone()) => {}
+            ((), ()) = join(inherited.interrupt(&parts.inbox), expiry().run(leadership.clone())) => {}
             () = expiry().serve_dead_letters(leadership.clone(), parts.inbox.open_dead_letters()) => {}
         }
     }

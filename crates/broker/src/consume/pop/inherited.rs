@@ -1,0 +1,55 @@
+//! Ends the leases of push consumers whose results may have gone to another history of the broker group.
+//!
+//! A push consumer reports each result once, and its lease lasts for hours. After a restore or a recovery, that
+//! result may be in the lost part of the log. And while the restored member is the only voter, the members that
+//! it has replaced can serve whenever it is down, and take the results of later deliveries too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::inbox::{Inbox, TermsChange};
+use crate::replica::Replica;
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The push leases from earlier terms that a leader cannot trust.
+#[derive(Default)]
+pub(super) struct InheritedLeases {
+    /// The time of the last such delivery, by consumer group.
+    last_popped_ms: BTreeMap<String, i64>,
+}
+
+impl InheritedLeases {
+    /// Call this before the term's first round.
+    pub(super) fn of(replica: &Replica) -> Self {
+        let mut inherited = Self::default();
+        if replica.restored_ms().is_none() || replica.group().voting_nodes().len() > 1 {
+            return inherited;
+        }
+        for (group, _, _, leases) in replica.state().pops.queues().all() {
+            let pushed = leases.leases().filter(|lease| lease.terms.ends_with_owner);
+            if let Some(popped_ms) = pushed.map(|lease| lease.terms.popped_ms).max() {
+                let last = inherited.last_popped_ms.entry(group.to_owned()).or_insert(popped_ms);
+                *last = popped_ms.max(*last);
+            }
+        }
+        inherited
+    }
+
+    /// Has their messages delivered again, without counting an attempt. Tries until that is stored.
+    pub(super) async fn interrupt(self, inbox: &Inbox) {
+        for (group, last_ms) in self.last_popped_ms {
+            let change = || -> TermsChange {
+                Box::new(move |_, terms, now_ms| {
+                    (terms.popped_ms <= last_ms && !terms.has_ended(now_ms))
+                        .then(|| terms.interrupted(now_ms))
+                })
+            };
+            while inbox.revise(&group, change()).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
