@@ -245,7 +245,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     let number = context.process.next_connection_id();
     let (mux, reader) = context.process.open_mux(stream);
     let close_on_drop = CloseOnDrop(mux.clone());
-    context.mux_sessions.add_accepted(number, &mux);
+    context.mux_sessions.add_accepted(number, member, &mux);
     let grpc_calls = ForwardedCalls::new(context.clone(), number, mux.clone());
     let served = handle_events(&mux, reader, |event| match event {
         MuxEvent::StreamOpened { stream, client, address } => {
@@ -255,6 +255,8 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
             name_server::forward_registration(&context, &mux, command)
         }
         MuxEvent::Command(command) if command.code == POSITIONS_ACCEPTED => {
+            // Only this greeting shows that the other member uses the connection.
+            context.mux_sessions.close_accepted_before(number, member);
             mux.output.set_accepts_positions();
             if let Some(host) = command.ext.get(STORE_HOST_FIELD).and_then(|host| host.parse().ok()) {
                 mux.output.store_host.get_or_init(|| host);
