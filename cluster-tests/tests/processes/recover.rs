@@ -1,11 +1,17 @@
 //! Tests `raftmq recover`, which turns one surviving member into a new group after a majority of the members is lost for good.
 
+use std::time::{Duration, Instant};
+
+use raftmq_client::World;
 use raftmq_cluster_tests::harness::{Group, GroupOptions, PortKind, raftmq_binary};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::released::released_binary;
 use raftmq_cluster_tests::workload::Workload;
+use raftmq_grpc::pb::{self, Code};
+use raftmq_grpc::{Connection, Method, duration_of};
 
 use crate::folder::{Folder, wait_until};
+use crate::grpc::{code, handles, named, receive};
 use crate::{SERVING_ACKS_MIN, TIMEOUT};
 
 #[test]
@@ -74,6 +80,54 @@ fn last_member_forces_new_group_and_others_rejoin() {
     assert_ne!(group.wait_ready(TIMEOUT).unwrap().node_id, 1);
     let verdict = read_back(&options, &history).unwrap();
     assert!(verdict.is_clean() && verdict.read >= SERVING_ACKS_MIN, "{verdict}");
+}
+
+/// The result of such a message may be in the lost part of the log, or may have gone to the replaced members.
+#[test]
+fn recovered_member_delivers_again_what_a_living_push_consumer_has() {
+    let mut group = Group::start(&GroupOptions::default()).unwrap();
+    group.wait_all_caught_up(TIMEOUT).unwrap();
+    let (admin, address) = (group.node(1).addr(PortKind::Admin), group.node(1).addr(PortKind::Client));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let network = World::system().network;
+    let connect = async |id| Connection::connect(&*network, &address.to_string(), id).await.unwrap();
+    let heartbeat =
+        pb::HeartbeatRequest { group: named("billing"), client_type: pb::ClientType::PushConsumer.into() };
+    let request = pb::ReceiveMessageRequest {
+        auto_renew: true,
+        invisible_duration: None,
+        long_polling_timeout: Some(duration_of(Duration::from_secs(1))),
+        ..receive("billing", pb::MessageQueue { topic: named("Orders"), id: -1, ..Default::default() })
+    };
+    // The holder only sends heartbeats, so neither its absence nor a doubt can end its lease.
+    let pass_on = async |holder, taker| {
+        let (holder, taker, began) = (connect(holder).await, connect(taker).await, Instant::now());
+        while handles(&taker, &request).await.unwrap_or_default().is_empty() {
+            assert_eq!(code(&holder, Method::Heartbeat, &heartbeat).await, Code::Ok);
+            assert!(began.elapsed() < TIMEOUT, "the message is still in flight");
+        }
+    };
+    Folder::new().expect(&format!("topic create Orders --addr {admin}"), 0, "");
+    Folder::new().expect(&format!("group create billing --addr {admin}"), 0, "");
+    // This gives the consumer group its start.
+    assert_eq!(
+        runtime.block_on(async { handles(&connect("first").await, &request).await }).unwrap().len(),
+        0
+    );
+    Folder::new().expect(&format!("send Orders one --namesrv {}", group.name_servers()), 0, "offset 0");
+    runtime.block_on(pass_on("idle", "first"));
+    group.wait_converged(TIMEOUT).unwrap();
+
+    group.kill_all().unwrap();
+    group.run_recover_command(1, "--force-new-quorum").unwrap();
+    group.start_node(1).unwrap();
+    group.wait_ready(TIMEOUT).unwrap();
+    runtime.block_on(pass_on("first", "second"));
+
+    group.kill_node(1).unwrap();
+    group.start_node(1).unwrap();
+    group.wait_ready(TIMEOUT).unwrap();
+    runtime.block_on(pass_on("second", "third"));
 }
 
 #[test]

@@ -13,6 +13,8 @@ use super::inbox::{Inbox, TermsChange};
 use crate::replica::Replica;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A restored member that is still alone after this time is taken for a broker group of one.
+const REPLACED_MEMBERS_RETURN_MS: i64 = 24 * 3_600_000;
 
 /// The push leases from earlier terms that a leader cannot trust.
 #[derive(Default)]
@@ -25,7 +27,9 @@ impl InheritedLeases {
     /// Call this before the term's first round.
     pub(super) fn of(replica: &Replica) -> Self {
         let mut inherited = Self::default();
-        if replica.restored_ms().is_none() || replica.group().voting_nodes().len() > 1 {
+        let now_ms = replica.group().clock().now_ms();
+        let is_recent = |restored_ms: i64| now_ms - restored_ms < REPLACED_MEMBERS_RETURN_MS;
+        if !replica.restored_ms().is_some_and(is_recent) || replica.group().voting_nodes().len() > 1 {
             return inherited;
         }
         for (group, _, _, leases) in replica.state().pops.queues().all() {
