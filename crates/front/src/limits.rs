@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use raftmq_world::KeepAlive;
+
 pub(crate) use raftmq_broker::limits::*;
 
 /// Limits that depend on the machine. All others are constants of this module. Those for all connections
@@ -204,6 +206,10 @@ pub(crate) const OLD_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 /// election timeout is as long, so a hung leader adds little to the pause of a busy client.
 pub(crate) const ORDER_WAIT_MAX: Duration = Duration::from_millis(300);
 
+/// A member gives up its connection to another one after 4 s of silence, which is just after Linux's fourth retransmission.
+/// The fifth comes 3 s later. It would stall new requests after a partition, and deliver old ones that were already refused.
+pub(crate) const MUX_KEEP_ALIVE: KeepAlive =
+    KeepAlive { after: Duration::from_secs(2), interval: Duration::from_secs(1), probes: 2 };
 /// Pause before the next attempt to connect to another member.
 pub(crate) const MUX_RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Interval between checks for members that have joined or left the Raft group.

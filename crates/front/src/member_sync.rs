@@ -24,7 +24,7 @@ use crate::group::record_sources::send_record;
 use crate::group::transaction_checks::{DROPPABLE_FIELD, count_sent_check};
 use crate::grpc::forwarding::{ForwardedCalls, GRPC_CALL, GRPC_CALL_CANCELLED};
 use crate::limits::{
-    CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MOVED_CLIENTS_KEPT_TIME, MUX_RECONNECT_DELAY,
+    CLIENT_CALL_TIMEOUT, MEMBER_CHECK_INTERVAL, MOVED_CLIENTS_KEPT_TIME, MUX_KEEP_ALIVE, MUX_RECONNECT_DELAY,
     REMOTE_CLIENTS_KEPT_TIME,
 };
 use crate::network::client_connection::{
@@ -90,6 +90,7 @@ async fn maintain_mux(context: Arc<GroupContext>, member: u64) {
 /// Opens a connection to a member and handles its commands until it ends.
 async fn run_mux(context: &Arc<GroupContext>, member: u64) -> io::Result<()> {
     let stream = context.replica.group().open_stream(member).await?;
+    stream.keep_alive(MUX_KEEP_ALIVE)?;
     let (mux, reader) = context.process.open_mux(stream);
     let _close_on_drop = CloseOnDrop(mux.clone());
     let mut greeting = Command::request(POSITIONS_ACCEPTED, NO_CLIENT.into_iter().collect()).oneway();
@@ -245,7 +246,7 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
     let number = context.process.next_connection_id();
     let (mux, reader) = context.process.open_mux(stream);
     let close_on_drop = CloseOnDrop(mux.clone());
-    context.mux_sessions.add_accepted(number, member, &mux);
+    context.mux_sessions.add_accepted(number, &mux);
     let grpc_calls = ForwardedCalls::new(context.clone(), number, mux.clone());
     let served = handle_events(&mux, reader, |event| match event {
         MuxEvent::StreamOpened { stream, client, address } => {
@@ -255,8 +256,6 @@ pub(crate) async fn accept_member(context: Arc<GroupContext>, member: u64, strea
             name_server::forward_registration(&context, &mux, command)
         }
         MuxEvent::Command(command) if command.code == POSITIONS_ACCEPTED => {
-            // Only this greeting shows that the other member uses the connection.
-            context.mux_sessions.close_accepted_before(number, member);
             mux.output.set_accepts_positions();
             if let Some(host) = command.ext.get(STORE_HOST_FIELD).and_then(|host| host.parse().ok()) {
                 mux.output.store_host.get_or_init(|| host);

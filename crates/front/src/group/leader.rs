@@ -182,9 +182,6 @@ pub(crate) async fn track_contact(context: Arc<GroupContext>) {
         if timeout(CUT_OFF_AFTER, wait_for_reach(&context, true)).await.is_err() && !reaches_leader(&context)
         {
             publish(Contact::CutOff);
-            // After a partition, TCP lets these connections wait for seconds, or gives them up with new
-            // requests on them. New connections work as soon as the network does.
-            context.mux_sessions.close_all();
             wait_for_reach(&context, true).await;
         }
         *context.in_contact_since.lock() = Instant::now();

@@ -28,16 +28,10 @@ pub(crate) const ANSWER_DROPPED: i32 = 100_021;
 /// Ext field of [`REPLIES_MISSED`]: the time for which the client has waited for answers, in ms.
 pub(crate) const MISSED_MS_FIELD: &str = "missedMs";
 
-struct AcceptedSession {
-    /// The node id of the member that has opened it.
-    member: u64,
-    mux: Weak<MuxSession>,
-}
-
 #[derive(Default)]
 pub(crate) struct MuxSessions {
     /// The sessions that other members have opened, by their connection ids.
-    accepted: Mutex<HashMap<u64, AcceptedSession>>,
+    accepted: Mutex<HashMap<u64, Weak<MuxSession>>>,
     /// Sessions by the other member's node id.
     open: Mutex<HashMap<u64, Arc<MuxSession>>>,
     /// Counts how often a session was added or removed, to notify subscribers.
@@ -71,20 +65,10 @@ impl MuxSessions {
         self.broadcast(client, Command::request(CLIENT_DISCONNECTED, Ext::new()));
     }
 
-    pub(crate) fn add_accepted(&self, number: u64, member: u64, mux: &Arc<MuxSession>) {
+    pub(crate) fn add_accepted(&self, number: u64, mux: &Arc<MuxSession>) {
         let mut accepted = self.accepted.lock();
-        accepted.retain(|_, session| session.mux.strong_count() > 0);
-        accepted.insert(number, AcceptedSession { member, mux: Arc::downgrade(mux) });
-    }
-
-    /// Closes the sessions that a member has opened before the one with the connection id `number`. It has
-    /// given them up, but its kernel may still send their requests, which must not follow later ones.
-    pub(crate) fn close_accepted_before(&self, number: u64, member: u64) {
-        let replaced: Vec<_> = (self.accepted.lock().iter())
-            .filter(|(earlier, session)| **earlier < number && session.member == member)
-            .filter_map(|(_, session)| session.mux.upgrade())
-            .collect();
-        replaced.iter().for_each(|mux| mux.close());
+        accepted.retain(|_, mux| mux.strong_count() > 0);
+        accepted.insert(number, Arc::downgrade(mux));
     }
 
     /// Returns the way to the client whose requests arrive over a channel, whether or not it has registered.
@@ -93,12 +77,12 @@ impl MuxSessions {
             0 => ClientConnection::Local(channel.clone()),
             link => ClientConnection::Remote(RemoteClient::behind(
                 channel,
-                self.accepted.lock().get(&link)?.mux.upgrade()?,
+                self.accepted.lock().get(&link)?.upgrade()?,
             )),
         })
     }
 
-    /// Ends all sessions of this member at once. It opens new ones unless it is stopping.
+    /// Ends all sessions at once, so that the other members are told nothing more.
     pub(crate) fn close_all(&self) {
         let sessions = std::mem::take(&mut *self.open.lock());
         sessions.values().for_each(|mux| mux.close());
