@@ -110,7 +110,7 @@ pub(crate) async fn send_request(world: &World, node: HostId, request: &str, jso
 }
 
 /// Sends a request and returns the status and the body of the answer, or `None` if there is none in time.
-pub(crate) async fn exchange(
+pub async fn exchange(
     world: &World,
     node: HostId,
     request: &str,

@@ -85,6 +85,7 @@ pub use disk::{
 };
 pub use episode::Episode;
 pub use fault::{Aim, FaultKind};
+pub use group_view::exchange;
 pub use logging::start_log;
 pub use nemesis::Nemesis;
 pub use network::{HostId, HostNetwork, LinkConditions, NetworkCounts, SimulatedNetwork, host_ip};

@@ -7,6 +7,7 @@
 //! | `owed` | sequences of steps, which have to agree with the model of what consumer groups are owed |
 //! | `determinism`, `entropy` | the same seed gives the same history |
 //! | `hangs`, `slow_disk` | how soon a broker group gets over a hanging leader and a slow disk |
+//! | `partitions` | a failed send is not stored after a partition |
 //! | `processes` | gives each simulation a process of its own |
 
 #![allow(clippy::unwrap_used, reason = "a test")]
@@ -17,6 +18,7 @@ mod entropy;
 mod hangs;
 mod mutations;
 mod owed;
+mod partitions;
 mod processes;
 mod seeds;
 mod slow_disk;
