@@ -26,12 +26,10 @@ fn send(cluster: &mut Cluster, member: HostId) -> Command {
     cluster.run_to_completion(TIMEOUT, sending).unwrap()
 }
 
-fn isolate(cluster: &Cluster, member: HostId, is_cut: bool) {
+fn set_cut(cluster: &Cluster, one: HostId, other: HostId, is_cut: bool) {
     let conditions = LinkConditions { is_cut, ..LinkConditions::default() };
-    for other in (0..MEMBER_COUNT).filter(|other| *other != member) {
-        cluster.fabric.set_link(member, other, conditions);
-        cluster.fabric.set_link(other, member, conditions);
-    }
+    cluster.fabric.set_link(one, other, conditions);
+    cluster.fabric.set_link(other, one, conditions);
 }
 
 fn transfer_to(cluster: &mut Cluster, member: HostId) {
@@ -44,22 +42,28 @@ fn transfer_to(cluster: &mut Cluster, member: HostId) {
     assert_eq!(status, 200, "{answer}");
 }
 
+/// The forwarding member's link heals last, so its old requests would reach a member that leads again.
 #[test]
 fn failed_send_is_not_stored_when_its_leader_returns() {
     simulate_alone(1, || {
         let mut cluster = Cluster::new(1, ClusterOptions::default());
         cluster.run_for(Duration::from_secs(3));
         let (_, leader) = cluster.leader().unwrap();
-        let follower = (leader + 1) % MEMBER_COUNT;
+        let [follower, third] = [1, 2].map(|step| (leader + step) % MEMBER_COUNT);
         assert_eq!(send(&mut cluster, follower).code, response::SUCCESS);
 
-        isolate(&cluster, leader, true);
+        set_cut(&cluster, leader, follower, true);
+        set_cut(&cluster, leader, third, true);
         let healed_at = cluster.now() + Duration::from_secs(6);
         assert_eq!(send(&mut cluster, follower).code, response::SERVICE_NOT_AVAILABLE);
-        cluster.run_for(healed_at - cluster.now());
-        isolate(&cluster, leader, false);
-        cluster.run_for(Duration::from_secs(1));
+        if cluster.leader().unwrap().1 != third {
+            transfer_to(&mut cluster, third);
+        }
+        set_cut(&cluster, leader, third, false);
+        cluster.run_for(Duration::from_secs(2));
         transfer_to(&mut cluster, leader);
+        cluster.run_for(healed_at - cluster.now());
+        set_cut(&cluster, leader, follower, false);
 
         cluster.run_for(Duration::from_secs(3));
         assert_eq!(cluster.leader().unwrap().1, leader);
