@@ -70,6 +70,9 @@ pub struct MemberStatus {
     /// The highest feature level that the member supports, or `None` until the member has reported it.
     #[serde(default)]
     pub highest_feature_level: Option<u64>,
+    /// True if the member answers and stores new entries, or `None` if the reporting member does not know.
+    #[serde(default)]
+    pub online: Option<bool>,
     /// The last entry that the member is known to have. Only the leader reports this.
     #[serde(default)]
     pub matched_index: Option<u64>,

@@ -259,6 +259,12 @@ fn start_mixed_group(third_binary: &Path, flags: &[&str]) -> Group {
 pub(crate) fn transfer_leadership(group: &mut Group, successor: u64) {
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
     if leader != successor {
+        // The leader notices a little later than the member itself that this has caught up.
+        let is_online = |group: &Group| {
+            let members = group.status(leader)?.members;
+            members.iter().any(|member| member.id == successor && member.online != Some(false)).then_some(())
+        };
+        group.wait_for(TIMEOUT, "the leader to see its successor", is_online).unwrap();
         group.run_member_command(leader, &format!("transfer {successor}")).unwrap();
         assert_eq!(group.wait_all_caught_up(TIMEOUT).unwrap().node_id, successor);
     }
