@@ -43,7 +43,7 @@ pub(crate) fn receive(group: &str, queue: pb::MessageQueue) -> pb::ReceiveMessag
     }
 }
 
-fn queue_of(topic: &str) -> pb::MessageQueue {
+pub(crate) fn queue_of(topic: &str) -> pb::MessageQueue {
     pb::MessageQueue { topic: named(topic), ..Default::default() }
 }
 

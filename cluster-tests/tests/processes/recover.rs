@@ -11,7 +11,7 @@ use raftmq_grpc::pb::{self, Code};
 use raftmq_grpc::{Connection, Method, duration_of};
 
 use crate::folder::{Folder, wait_until};
-use crate::grpc::{code, handles, named, receive};
+use crate::grpc::{code, handles, named, queue_of, receive};
 use crate::{SERVING_ACKS_MIN, TIMEOUT};
 
 #[test]
@@ -82,12 +82,13 @@ fn last_member_forces_new_group_and_others_rejoin() {
     assert!(verdict.is_clean() && verdict.read >= SERVING_ACKS_MIN, "{verdict}");
 }
 
-/// The result of such a message may be in the lost part of the log, or may have gone to the replaced members.
+/// The acknowledgement of such a message may be in the lost part of the log, or may have gone to the replaced members.
 #[test]
 fn recovered_member_delivers_again_what_a_living_push_consumer_has() {
     let mut group = Group::start(&GroupOptions::default()).unwrap();
     group.wait_all_caught_up(TIMEOUT).unwrap();
-    let (admin, address) = (group.node(1).addr(PortKind::Admin), group.node(1).addr(PortKind::Client));
+    let admin = group.node(1).addr(PortKind::Admin);
+    let address = group.node(1).addr(PortKind::Client);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let network = World::system().network;
     let connect = async |id| Connection::connect(&*network, &address.to_string(), id).await.unwrap();
@@ -97,11 +98,13 @@ fn recovered_member_delivers_again_what_a_living_push_consumer_has() {
         auto_renew: true,
         invisible_duration: None,
         long_polling_timeout: Some(duration_of(Duration::from_secs(1))),
-        ..receive("billing", pb::MessageQueue { topic: named("Orders"), id: -1, ..Default::default() })
+        ..receive("billing", pb::MessageQueue { id: -1, ..queue_of("Orders") })
     };
     // The holder only sends heartbeats, so neither its absence nor a doubt can end its lease.
     let pass_on = async |holder, taker| {
-        let (holder, taker, began) = (connect(holder).await, connect(taker).await, Instant::now());
+        let holder = connect(holder).await;
+        let taker = connect(taker).await;
+        let began = Instant::now();
         while handles(&taker, &request).await.unwrap_or_default().is_empty() {
             assert_eq!(code(&holder, Method::Heartbeat, &heartbeat).await, Code::Ok);
             assert!(began.elapsed() < TIMEOUT, "the message is still in flight");

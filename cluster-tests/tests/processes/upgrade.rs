@@ -259,7 +259,7 @@ fn start_mixed_group(third_binary: &Path, flags: &[&str]) -> Group {
 pub(crate) fn transfer_leadership(group: &mut Group, successor: u64) {
     let leader = group.wait_all_caught_up(TIMEOUT).unwrap().node_id;
     if leader != successor {
-        // The leader notices a little later than the member itself that this has caught up.
+        // The leader's view of a member that has just caught up can lag, and it would refuse the transfer.
         let is_online = |group: &Group| {
             let members = group.status(leader)?.members;
             members.iter().any(|member| member.id == successor && member.online != Some(false)).then_some(())
