@@ -17,6 +17,10 @@ pub trait Connection: Send + Sync + 'static {
     fn is_grpc(&self) -> bool {
         false
     }
+    /// Returns true if the client has named its topics only in its receives, so that it may have more.
+    fn has_partial_subscriptions(&self) -> bool {
+        false
+    }
 }
 
 /// A client that sends a heartbeat.

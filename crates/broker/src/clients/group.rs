@@ -8,9 +8,9 @@ use raftmq_world::hash::hash_of;
 use tokio::time::Instant;
 
 use super::address_counts::AddressCounts;
-use super::data::{Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
+use super::data::{Client, Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
 use super::members::{Member, Members};
-use super::subscriptions::{Declared, MemberSubscriptions, Subscriptions, fingerprint_of};
+use super::subscriptions::{Declared, MemberSubscriptions, Subscriptions, distinct_variants, fingerprint_of};
 
 struct SubscriptionVariant {
     subscriptions: Arc<Subscriptions>,
@@ -62,12 +62,17 @@ impl<C: Connection> ConsumerGroup<C> {
     }
 
     /// Returns the subscriptions that a heartbeat gives the member on a connection. A version that is not newer replaces
-    /// nothing, because heartbeats can overtake each other.
-    pub(super) fn subscriptions_after(&self, connection: u64, data: &ConsumerData) -> MemberSubscriptions {
-        let before = self.members.get(connection).and_then(|member| member.subscriptions.as_ref());
+    /// nothing, because heartbeats can overtake each other. Partial subscriptions add to those that the client already has,
+    /// over whichever connection.
+    pub(super) fn subscriptions_after(&self, client: &Client<C>, data: &ConsumerData) -> MemberSubscriptions {
+        let before =
+            self.members.get(client.connection.id()).and_then(|member| member.subscriptions.as_ref());
+        let is_partial = client.connection.has_partial_subscriptions();
+        let present = is_partial.then(|| self.present_subscriptions(&client.id)).flatten();
+        let kept: Vec<_> = present.into_iter().flat_map(MemberSubscriptions::declared).collect();
         let mut declared = Declared::new();
         let mut versions = BTreeMap::new();
-        for new in &data.subscriptions {
+        for new in data.subscriptions.iter().chain(&kept) {
             let topic = new.topic.as_str();
             let known =
                 before.and_then(|before| before.get(topic)).filter(|(version, _)| *version >= new.version);
@@ -89,6 +94,7 @@ impl<C: Connection> ConsumerGroup<C> {
             versions: versions.into_values().collect(),
             starts_at_end,
             from_where: data.consume_settings.from_where,
+            is_partial,
         }
     }
 
@@ -136,14 +142,10 @@ impl<C: Connection> ConsumerGroup<C> {
     /// Brings [`Self::running`] up to date after a change of the members, and logs when they begin or cease to disagree.
     /// Returns the earlier value if it has changed.
     pub(super) fn update_running(&mut self, group: &str) -> Option<Arc<[Arc<Subscriptions>]>> {
-        let mut running: Vec<_> = match self.has_several_variants() {
-            true => {
-                self.members.client_ids().filter_map(|id| self.present_subscriptions(id)).cloned().collect()
-            }
+        let running: Vec<_> = match self.has_several_variants() {
+            true => distinct_variants(self.all_present_subscriptions().collect()),
             false => self.variants.values().map(|variant| variant.subscriptions.clone()).collect(),
         };
-        running.sort_by_key(|subscriptions| subscriptions.fingerprint);
-        running.dedup();
         if *running == *self.running {
             return None;
         }
@@ -158,14 +160,17 @@ impl<C: Connection> ConsumerGroup<C> {
         } else if ways == 1 && self.running.len() > 1 {
             tracing::info!(group, "the consumers of a consumer group have the same subscriptions again");
         }
-        self.note_topics(&running);
+        self.note_topics();
         Some(std::mem::replace(&mut self.running, running.into()))
     }
 
-    fn note_topics(&mut self, running: &[Arc<Subscriptions>]) {
+    /// A topic counts as added even if only partial subscriptions lack it, because that can only move its start earlier.
+    fn note_topics(&mut self) {
+        let mut sharing: Vec<_> = self.all_present_subscriptions().map(|own| &own.shared).collect();
         // Broadcasting consumers have offsets of their own, so the consumer group is owed nothing for their time.
-        let sharing: Vec<_> =
-            running.iter().filter(|variant| variant.model != MessageModel::Broadcasting).collect();
+        sharing.retain(|variant| variant.model != MessageModel::Broadcasting);
+        sharing.sort_by_key(|variant| variant.fingerprint);
+        sharing.dedup();
         let mut subscribers = BTreeMap::new();
         for topic in sharing.iter().flat_map(|variant| variant.topics()) {
             *subscribers.entry(hash_of(topic)).or_insert(0) += 1;
@@ -181,13 +186,29 @@ impl<C: Connection> ConsumerGroup<C> {
 
     pub(super) fn restart_subscriptions(&mut self) {
         self.topic_times.clear();
-        self.note_topics(&self.running.clone());
+        self.note_topics();
     }
 
     /// Returns the subscriptions that a consumer has declared last, over any of its connections.
-    pub(super) fn present_subscriptions(&self, client_id: &str) -> Option<&Arc<Subscriptions>> {
+    fn present_subscriptions(&self, client_id: &str) -> Option<&MemberSubscriptions> {
         let all = self.members.with_client_id(client_id).filter_map(|member| member.subscriptions.as_ref());
-        all.max_by_key(|own| (own.newest_version(), own.versions.len())).map(|own| &own.shared)
+        all.max_by_key(|own| (own.newest_version(), own.versions.len(), !own.is_partial))
+    }
+
+    fn all_present_subscriptions(&self) -> impl Iterator<Item = &MemberSubscriptions> {
+        self.members.client_ids().filter_map(|id| self.present_subscriptions(id))
+    }
+
+    /// Returns the client id and the subscriptions of each member. Several remoting clients can have the same id, whereas
+    /// the connections with the id of a gRPC client are all its own.
+    pub(super) fn subscriptions_by_member(&self) -> impl Iterator<Item = (&str, &MemberSubscriptions)> {
+        self.members.distinct_members().filter_map(|Member { client, subscriptions, .. }| {
+            let own = match client.connection.is_grpc() {
+                true => self.present_subscriptions(&client.id),
+                false => subscriptions.as_ref(),
+            };
+            Some((&*client.id, own?))
+        })
     }
 
     /// Returns the sorted topics to which any member subscribes.

@@ -12,10 +12,11 @@ use super::data::{
     Client, Connection, ConsumeFromWhere, ConsumeSettings, ConsumeType, ConsumerData, Membership,
     MessageModel, Subscription,
 };
+use super::group::ConsumerGroup;
 use super::listing::Position;
 use super::members::{Member, Members, accepting_broker};
 use super::registry::ClientRegistry;
-use super::subscriptions::{MemberSubscriptions, Subscriptions};
+use super::subscriptions::{MemberSubscriptions, Subscriptions, distinct_variants};
 
 /// The groups that a client has registered for over one connection.
 #[derive(Debug)]
@@ -78,27 +79,23 @@ impl<C: Connection> ClientRegistry<C> {
     /// If the members of a consumer group have inconsistent subscriptions, returns their client ids, grouped into one list per
     /// distinct set of subscriptions. Otherwise the result is empty. An id can be in several lists if several processes use it.
     pub fn subscription_conflicts(&self, group: &str) -> Vec<Vec<String>> {
-        let variants: Vec<_> = self.variants(group).into_iter().map(|(_, ids)| ids).collect();
-        if variants.len() > 1 { variants } else { Vec::new() }
+        let tables = self.tables.lock();
+        let members =
+            || tables.consumers.get(group).into_iter().flat_map(ConsumerGroup::subscriptions_by_member);
+        let distinct = distinct_variants(members().map(|(_, own)| own).collect());
+        if distinct.len() <= 1 {
+            return Vec::new();
+        }
+        let differing = members().filter(|(_, own)| {
+            distinct.binary_search_by_key(&own.shared.fingerprint, |variant| variant.fingerprint).is_ok()
+        });
+        by_variant(differing).into_iter().map(|(_, ids)| ids).collect()
     }
 
     /// Returns the subscriptions of each variant of a consumer group, with the sorted client ids of that variant.
     pub fn variants(&self, group: &str) -> Vec<(Arc<Subscriptions>, Vec<String>)> {
         let tables = self.tables.lock();
-        let mut variants = BTreeMap::new();
-        for member in
-            tables.consumers.get(group).into_iter().flat_map(|group| group.members.distinct_members())
-        {
-            if let Some(own) = &member.subscriptions {
-                let (_, ids) =
-                    variants.entry(own.shared.fingerprint).or_insert((own.shared.clone(), BTreeSet::new()));
-                ids.insert(member.client.id.to_string());
-            }
-        }
-        let mut variants: Vec<_> =
-            variants.into_values().map(|(variant, ids)| (variant, Vec::from_iter(ids))).collect();
-        variants.sort_by(|(_, one), (_, other)| one.cmp(other));
-        variants
+        by_variant(tables.consumers.get(group).into_iter().flat_map(ConsumerGroup::subscriptions_by_member))
     }
 
     /// Returns the sorted names of the consumer groups whose consumers subscribe differently.
@@ -362,6 +359,21 @@ impl<C: Connection> ClientRegistry<C> {
             subscriptions,
         })
     }
+}
+
+fn by_variant<'a>(
+    members: impl Iterator<Item = (&'a str, &'a MemberSubscriptions)>,
+) -> Vec<(Arc<Subscriptions>, Vec<String>)> {
+    let mut variants = BTreeMap::new();
+    for (id, own) in members {
+        let (_, ids) =
+            variants.entry(own.shared.fingerprint).or_insert((own.shared.clone(), BTreeSet::new()));
+        ids.insert(id.to_owned());
+    }
+    let mut variants: Vec<_> =
+        variants.into_values().map(|(variant, ids)| (variant, Vec::from_iter(ids))).collect();
+    variants.sort_by(|(_, one), (_, other)| one.cmp(other));
+    variants
 }
 
 /// Returns the registration of a client, which is added if it is missing.

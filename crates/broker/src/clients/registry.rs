@@ -135,8 +135,9 @@ impl<C: Connection> ClientRegistry<C> {
         let own = declared.or_else(|| earlier.cloned());
         let is_filter_changed =
             earlier.zip(own.as_ref()).is_some_and(|(earlier, own)| earlier.shared != own.shared);
-        let is_renewal =
-            !is_renamed && earlier.map(|earlier| &earlier.versions) == own.as_ref().map(|own| &own.versions);
+        let is_renewal = !is_renamed
+            && earlier.map(|earlier| (&earlier.versions, earlier.is_partial))
+                == own.as_ref().map(|own| (&own.versions, own.is_partial));
         own.into_iter().for_each(|own| group.join_variant(connection, own, &mut tables.subscription_bytes));
         before.iter().for_each(|before| group.leave_variant(before, &mut tables.subscription_bytes));
         let replaced =
@@ -171,7 +172,7 @@ impl<C: Connection> ClientRegistry<C> {
     ) -> Result<MemberSubscriptions, Error> {
         let none = ConsumerGroup::default();
         let group = tables.consumers.get(&data.group).unwrap_or(&none);
-        let new = group.subscriptions_after(client.connection.id(), data);
+        let new = group.subscriptions_after(client, data);
         let growth = group.growth_by(client.connection.id(), &new);
         let total = tables.subscription_bytes.total + growth;
         let held = tables.subscription_bytes.of(client.connection.address().ip()) + growth;

@@ -1,5 +1,6 @@
 //! [`Subscriptions`]: the topics and filters of a consumer. Consumers that subscribe alike share one value.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -85,6 +86,14 @@ impl Subscriptions {
         self.all.iter().map(|known| known.data.topic.as_str())
     }
 
+    /// Returns true if these subscriptions have all topics of `part` with the same filters.
+    fn includes(&self, part: &Self) -> bool {
+        self.model == part.model
+            && part
+                .topics()
+                .all(|topic| self.get(topic).is_some() && self.filter(topic) == part.filter(topic))
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.all.iter().map(CompiledSubscription::memory_bytes).sum()
     }
@@ -121,6 +130,8 @@ pub(crate) struct MemberSubscriptions {
     /// See [`ConsumeSettings::surely_starts_at_end`](super::data::ConsumeSettings::surely_starts_at_end).
     pub(super) starts_at_end: bool,
     pub(super) from_where: ConsumeFromWhere,
+    /// See [`Connection::has_partial_subscriptions`](super::data::Connection::has_partial_subscriptions).
+    pub(super) is_partial: bool,
 }
 
 impl MemberSubscriptions {
@@ -139,4 +150,19 @@ impl MemberSubscriptions {
     pub(super) fn newest_version(&self) -> i64 {
         self.versions.iter().copied().max().unwrap_or(i64::MIN)
     }
+}
+
+/// Returns the subscriptions of some consumers that are known to differ, sorted by fingerprint. Partial ones are left out if
+/// others include them, because nothing shows that their consumer lacks the remaining topics.
+pub(super) fn distinct_variants(mut all: Vec<&MemberSubscriptions>) -> Vec<Arc<Subscriptions>> {
+    all.sort_by_key(|own| (Reverse(own.versions.len()), own.shared.fingerprint, own.is_partial));
+    all.dedup_by_key(|own| own.shared.fingerprint);
+    let is_included = |own: &MemberSubscriptions| {
+        let mut longer = all.iter().take_while(|other| other.versions.len() > own.versions.len());
+        own.is_partial && longer.any(|other| other.shared.includes(&own.shared))
+    };
+    let mut variants: Vec<_> =
+        all.iter().filter(|own| !is_included(own)).map(|own| own.shared.clone()).collect();
+    variants.sort_by_key(|variant| variant.fingerprint);
+    variants
 }

@@ -249,6 +249,7 @@ pub(super) fn register(context: &Arc<GroupContext>, client: &Arc<GrpcClient>) ->
     if outcome.first_refusal.is_err() {
         // The registry limits the memory of all subscriptions, and this client's copy must not get around that.
         client.state.lock().subscriptions.clear();
+        client.has_listed_topics.store(false, Ordering::Relaxed);
     }
     outcome.first_refusal?;
     client.state.lock().registered_ms = Some(context.process.uptime_ms());

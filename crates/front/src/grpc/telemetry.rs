@@ -2,6 +2,7 @@
 //! sends their results.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -186,8 +187,9 @@ impl Telemetry {
             state.client_type = Some(client_type);
             // The Rust client names its topics only in its receives.
             if !subscription.subscriptions.is_empty() {
-                let named: std::collections::BTreeSet<_> = topics().map(|(topic, _)| topic).collect();
-                state.subscriptions.retain(|topic, _| named.contains(topic.as_str()));
+                // All subscriptions get a new version, so that they replace those of the client's other connections.
+                state.subscriptions.clear();
+                client.has_listed_topics.store(true, Ordering::Relaxed);
             }
             for (topic, filter) in topics() {
                 subscribe(&mut state, topic, filter, context.process.epoch_ms());

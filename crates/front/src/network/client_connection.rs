@@ -20,6 +20,8 @@ pub(crate) const CLIENT_CONNECTION_FIELD: &str = "clientConnection";
 pub(crate) const CLIENT_ADDRESS_FIELD: &str = "clientAddress";
 /// Ext field of commands between members: present if the client uses gRPC.
 const CLIENT_GRPC_FIELD: &str = "clientGrpc";
+/// Ext field of commands between members: present if the client's subscriptions are partial.
+const CLIENT_PARTIAL_FIELD: &str = "clientPartial";
 
 /// Connection of a client to any member of the group.
 pub(crate) enum ClientConnection {
@@ -39,6 +41,7 @@ pub(crate) struct RemoteClient {
     remote_id: u64,
     address: SocketAddr,
     is_grpc: bool,
+    has_partial_subscriptions: bool,
     mux: Arc<MuxSession>,
 }
 
@@ -50,6 +53,7 @@ impl RemoteClient {
             remote_id: id_at_accepting_broker(channel.id),
             address: channel.peer,
             is_grpc: false,
+            has_partial_subscriptions: false,
             mux,
         }
     }
@@ -64,6 +68,7 @@ impl RemoteClient {
             remote_id,
             address,
             is_grpc,
+            has_partial_subscriptions: fields.get(CLIENT_PARTIAL_FIELD).is_some(),
             mux: mux.clone(),
         })
     }
@@ -77,6 +82,9 @@ impl ClientConnection {
             .set(CLIENT_ADDRESS_FIELD, &self.address().to_string());
         if self.is_grpc() {
             fields.set(CLIENT_GRPC_FIELD, "true");
+        }
+        if self.has_partial_subscriptions() {
+            fields.set(CLIENT_PARTIAL_FIELD, "true");
         }
     }
 
@@ -122,6 +130,14 @@ impl ClientConnection {
 impl Connection for ClientConnection {
     fn is_grpc(&self) -> bool {
         matches!(self, Self::Grpc(_) | Self::Remote(RemoteClient { is_grpc: true, .. }))
+    }
+
+    fn has_partial_subscriptions(&self) -> bool {
+        match self {
+            Self::Local(_) => false,
+            Self::Grpc(client) => !client.has_listed_topics.load(Ordering::Relaxed),
+            Self::Remote(remote) => remote.has_partial_subscriptions,
+        }
     }
 
     fn id(&self) -> u64 {

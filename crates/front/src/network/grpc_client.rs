@@ -51,6 +51,8 @@ pub(crate) struct GrpcClient {
     pub(crate) connection: Arc<GrpcConnection>,
     pub(crate) state: Mutex<ClientState>,
     pub(crate) has_ended: AtomicBool,
+    /// True if the client's settings have listed its topics over this connection. The registry reads this under its own lock.
+    pub(crate) has_listed_topics: AtomicBool,
     /// The time of the first call over this connection, in ms since the epoch.
     started_ms: i64,
     ended: Notify,
@@ -102,6 +104,7 @@ impl GrpcClient {
             connection,
             state: Mutex::default(),
             has_ended: AtomicBool::default(),
+            has_listed_topics: AtomicBool::default(),
             started_ms,
             ended: Notify::new(),
             calls: PendingCalls::new(CALLS_PER_CONNECTION_MAX),

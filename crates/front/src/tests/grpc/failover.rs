@@ -5,7 +5,7 @@ use raftmq_raft::DesiredRole;
 use super::*;
 
 /// Starts three members with topic T and group G. Returns the cluster, and the indexes of its leader and its followers.
-async fn start_cluster() -> (TestCluster, [usize; 3]) {
+pub(super) async fn start_cluster() -> (TestCluster, [usize; 3]) {
     let cluster = TestCluster::start().await;
     let leader = cluster.leader().await;
     create_topic_and_group(&cluster.members[leader].0, 2, |_| ()).await;

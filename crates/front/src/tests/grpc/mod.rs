@@ -21,6 +21,7 @@ mod priorities;
 mod producing;
 mod rocketmq_limits;
 mod shares;
+mod subscriptions;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

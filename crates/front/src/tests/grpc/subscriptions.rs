@@ -1,0 +1,120 @@
+//! Tests which subscriptions count for a consumer that receives over connections without its settings.
+
+use super::failover::start_cluster;
+use super::*;
+
+/// Starts one member with the topics T and U, and the group G.
+async fn start_with_two_topics() -> Fixture {
+    let f = Fixture::start().await;
+    create_topic_and_group(&f.broker, 1, |_| ()).await;
+    store_topic(&f.broker.context.broker, Topic::new("U", 1, 6)).await.unwrap();
+    f
+}
+
+/// Connects a push consumer whose settings list these topics.
+async fn declare(broker: &BrokerServer, id: &str, topics: &[&str]) -> (GrpcClient, TelemetryStream) {
+    let client = GrpcClient::connect(broker, id).await;
+    let (telemetry, _) = client.open_telemetry(pb::ClientType::PushConsumer, subscription(topics)).await;
+    (client, telemetry)
+}
+
+fn subscription(topics: &[&str]) -> pb::settings::PubSub {
+    let entry = |topic: &&str| pb::SubscriptionEntry { topic: named(topic), expression: None };
+    let subscriptions = topics.iter().map(entry).collect();
+    pb::settings::PubSub::Subscription(pb::Subscription {
+        group: named("G"),
+        subscriptions,
+        ..Default::default()
+    })
+}
+
+/// Receives once over a new connection, which stays open.
+async fn receive_without_settings(broker: &BrokerServer, id: &str, topic: &str, tags: &str) -> GrpcClient {
+    pass_version().await;
+    let client = GrpcClient::connect(broker, id).await;
+    let filter = pb::FilterExpression { r#type: pb::FilterType::Tag.into(), expression: tags.into() };
+    let request = pb::ReceiveMessageRequest {
+        message_queue: queue(topic, -1),
+        filter_expression: Some(filter),
+        ..push_receive_for(Duration::ZERO)
+    };
+    assert_eq!(client.try_receive(&request).await.0, Code::MessageNotFound);
+    client
+}
+
+/// The version of a subscription is the time in milliseconds.
+async fn pass_version() {
+    tokio::time::sleep(Duration::from_millis(2)).await;
+}
+
+fn conflicts(broker: &BrokerServer) -> Vec<Vec<String>> {
+    broker.context.broker.clients().subscription_conflicts("G")
+}
+
+fn topics(broker: &BrokerServer) -> Vec<String> {
+    broker.context.broker.clients().subscribed_topics("G")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn receive_over_another_connection_keeps_the_other_topics_on_all_members() {
+    let (cluster, [leader, follower, _]) = start_cluster().await;
+    let [leader, follower] = [leader, follower].map(|at| &cluster.members[at].0);
+    let all = || cluster.members.iter().map(|(broker, _)| broker);
+    let _one = declare(leader, "one", &["T", "U"]).await;
+    let _other = declare(leader, "other", &["T", "U"]).await;
+    cluster
+        .wait_until(|_| all().all(|broker| broker.context.broker.clients().consumer_ids("G").len() == 2))
+        .await;
+    let version = || all().map(|broker| broker.context.broker.clients().subscription_version("G", "T")).min();
+    let declared = all().map(|broker| broker.context.broker.clients().subscription_version("G", "T")).max();
+
+    let _detour = receive_without_settings(follower, "one", "T", "*").await;
+    cluster.wait_until(|_| version() > declared).await;
+    for broker in all() {
+        let variants = broker.context.broker.clients().variants("G");
+        assert_eq!(
+            Vec::from_iter(variants.iter().map(|(variant, ids)| (variant.all().len(), ids.len()))),
+            [(2, 2)]
+        );
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_differs_in_its_topics_only_once_its_settings_list_them() {
+    let f = start_with_two_topics().await;
+    let _declared = declare(&f.broker, "declared", &["T", "U"]).await;
+    let returned = receive_without_settings(&f.broker, "returned", "T", "*").await;
+    assert!(conflicts(&f.broker).is_empty());
+
+    let _telemetry = returned.open_telemetry(pb::ClientType::PushConsumer, subscription(&["T"])).await;
+    assert_eq!(conflicts(&f.broker), [["declared"], ["returned"]]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumer_without_settings_differs_in_a_filter() {
+    let f = start_with_two_topics().await;
+    let _declared = declare(&f.broker, "declared", &["T", "U"]).await;
+    let _narrow = receive_without_settings(&f.broker, "narrow", "T", "paid").await;
+    assert_eq!(conflicts(&f.broker), [["declared"], ["narrow"]]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_over_separate_connections_add_up_until_settings_replace_them() {
+    let f = start_with_two_topics().await;
+    let mut calls = Vec::new();
+    for (id, topic) in [("one", "T"), ("one", "U"), ("other", "U"), ("other", "T")] {
+        calls.push(receive_without_settings(&f.broker, id, topic, "*").await);
+    }
+    assert!(conflicts(&f.broker).is_empty());
+    assert_eq!(topics(&f.broker), ["T", "U"]);
+
+    pass_version().await;
+    let _streams = [declare(&f.broker, "one", &["T"]).await, declare(&f.broker, "other", &["T"]).await];
+    let _later = receive_without_settings(&f.broker, "one", "T", "*").await;
+    assert!(conflicts(&f.broker).is_empty());
+    assert_eq!(topics(&f.broker), ["T"]);
+    f.stop().await;
+}
