@@ -164,7 +164,8 @@ impl<C: Connection> Broker<C> {
                     let own = filters
                         .entry((taker, origin.to_owned()))
                         .or_insert_with(|| self.retry_filters(taker, origin));
-                    if !own.is_empty() && own.iter().all(|filter| filter.matches_record(&record, &mut 0)) {
+                    // The message waits while consumers disagree, but one that rejects it may be on its way out.
+                    if own.iter().any(|filter| filter.matches_record(&record, &mut 0)) {
                         return false;
                     }
                 }

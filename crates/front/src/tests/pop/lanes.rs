@@ -374,6 +374,19 @@ async fn message_that_an_expression_fences_off_is_unmatched() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backlog_of_an_ended_lane_is_not_given_up_while_the_base_group_disagrees() {
+    let (f, mut producer, [old, _canary]) = start_lane_set("100%", "paid", "paid || refund").await;
+    let mut new = Puller::push(&f, "G", "new", &[("T", "paid || refund")]).await;
+    producer.store(&["refund"]).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    f.wait_until(|f| f.state.deferred.count_of("L") == 1).await;
+    assert!(!f.broker.context.broker.has_only_unmatched_deferred("L"), "the new version takes it");
+    drop(old);
+    assert_eq!(new.collect("%RETRY%G", 0, 1).await, ["refund"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_of_offsets_reads_and_moves_a_whole_lane_set() {
     let (f, mut producer, [mut stable, mut canary]) = start_lane_set("100%", "*", "*").await;
     let broker = &f.broker.context.broker;
