@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local, TimeZone};
 use comfy_table::presets::NOTHING;
-use comfy_table::{Attribute, CellAlignment, Color, ColumnConstraint, ContentArrangement};
+use comfy_table::{Attribute, CellAlignment, Color, ColumnConstraint, ContentArrangement, Width};
 use raftmq_api::table::{Cell, Row, Table};
 use raftmq_api::text::{name_of, one_line, shortened};
 use raftmq_api::time::{Position, canonical_form};
@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep};
 const CELL_CHARS_MAX: usize = 260;
 /// A column whose texts are all this short is not wrapped.
 const UNWRAPPED_CHARS_MAX: usize = 34;
+/// A wrapped column keeps this width with its padding, even if the table then gets wider than the terminal.
+const WRAPPED_CHARS_MIN: u16 = 18;
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -75,14 +77,19 @@ fn print_laid_out(mut table: comfy_table::Table) -> io::Result<()> {
     } else {
         table.force_no_tty();
     }
+    print_line(wrapped(table))
+}
+
+fn wrapped(mut table: comfy_table::Table) -> String {
     let widths = table.column_max_content_widths();
     for (column, width) in table.column_iter_mut().zip(widths) {
         column.set_padding((0, 2));
-        if usize::from(width) <= UNWRAPPED_CHARS_MAX {
-            column.set_constraint(ColumnConstraint::ContentWidth);
-        }
+        column.set_constraint(match usize::from(width) <= UNWRAPPED_CHARS_MAX {
+            true => ColumnConstraint::ContentWidth,
+            false => ColumnConstraint::LowerBoundary(Width::Fixed(WRAPPED_CHARS_MIN)),
+        });
     }
-    print_line(table.trim_fmt())
+    table.trim_fmt()
 }
 
 pub(crate) fn print_table(table: &Table) -> io::Result<()> {
@@ -203,4 +210,20 @@ pub(crate) fn confirm(effect: &str) -> anyhow::Result<()> {
     io::stdin().lock().take(100).read_line(&mut answer)?;
     let declined: Problem = ProblemKind::Refused.with("nothing is changed");
     if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") { Ok(()) } else { Err(declined.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_text_keeps_its_words_in_a_narrow_terminal() {
+        let body = "two coffees and a large piece of cheesecake for table seven";
+        let mut table = comfy_table::Table::new();
+        table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Dynamic).set_width(50);
+        table.add_row(["7F000001522B3F10C3B39282254C0000", "2027-01-08 13:19:27", body]);
+        let text = wrapped(table);
+        assert!(text.lines().count() > 1, "{text}");
+        assert_eq!(Vec::from_iter(text.split_whitespace().skip(3)).join(" "), body);
+    }
 }
