@@ -34,9 +34,9 @@ pub(crate) fn fixed_table(name: String, table: &Table) -> TableView<'_> {
     TableView { visit: None, name, table, controls: None, opener: "", details: None, keys: None }
 }
 
-/// `Html` does not lend its text.
-fn is_empty(html: &Html) -> bool {
-    html.clone().into_string().is_empty()
+fn non_empty(html: Html) -> Option<Html> {
+    let text = html.into_string();
+    (!text.is_empty()).then(|| Html::from_already_escaped(text))
 }
 
 impl Visit {
@@ -79,7 +79,7 @@ impl<'a> TableView<'a> {
     fn row(&self, at: usize, headings: &[String], classes: &[Option<&str>], controls: Option<&Html>) -> Html {
         let cells = &self.table.rows[at];
         let key = self.keys.as_ref().map_or_else(|| cells[0].readable(), |keys| keys(at));
-        let details = self.details.as_ref().map(|details| details(at)).filter(|details| !is_empty(details));
+        let details = self.details.as_ref().and_then(|details| non_empty(details(at)));
         html! {
             tbody data-key=(raftmq_api::percent_encoded(&key)) {
                 tr {
@@ -117,9 +117,14 @@ impl TableView<'_> {
         let classes: Vec<_> =
             (0..table.columns.len()).map(|column| table.is_numeric(column).then_some("number")).collect();
         let headings: Vec<_> = table.columns.iter().map(|column| heading(column)).collect();
-        let controls: Vec<_> =
-            self.controls.iter().flat_map(|controls| (0..table.rows.len()).map(controls)).collect();
-        let has_controls = controls.iter().any(|controls| !is_empty(controls));
+        let controls: Vec<_> = self
+            .controls
+            .iter()
+            .flat_map(|controls| (0..table.rows.len()).map(controls))
+            .map(non_empty)
+            .collect();
+        let has_controls = controls.iter().any(Option::is_some);
+        let controls: Vec<_> = controls.into_iter().map(Option::unwrap_or_default).collect();
         // The column may be one of another table on the page.
         let order = visit.and_then(|visit| table.order(visit.sort.as_deref()?).ok());
         let width = match table.columns.len() + usize::from(has_controls) {
