@@ -223,18 +223,17 @@ async fn discard(reader: &mut ReadHalf, mut bytes: u64) -> io::Result<()> {
 
 /// Answers each recorded pull with "retry immediately", and every other recorded request with an "outcome unknown" error.
 fn reply_to_recorded(notes: &[u8], channel: &Channel) {
-    let number = |bytes: &[u8]| bytes.try_into().map_or(0, i32::from_le_bytes);
     let (opaques, pulls) = notes[REQUEST_NOTES_AT..].split_at(REQUEST_NOTES_MAX * 4);
     let refusal = Refusal::outcome_unknown("the broker was restarted");
     channel.write(|out| {
         for opaque in
-            opaques.as_chunks::<4>().0.iter().map(|bytes| number(bytes)).filter(|opaque| *opaque != 0)
+            opaques.as_chunks::<4>().0.iter().copied().map(i32::from_le_bytes).filter(|opaque| *opaque != 0)
         {
             refusal.write(out, Serialization::Json, opaque);
         }
         for pull in pulls.as_chunks::<PULL_NOTE_BYTES>().0 {
             let offset = pull[..8].try_into().map_or(0, i64::from_le_bytes);
-            let opaque = number(&pull[8..12]);
+            let opaque = pull[8..12].try_into().map_or(0, i32::from_le_bytes);
             if opaque != 0 {
                 write_retry_reply(out, opaque, Serialization::Json, offset, &refusal.remark);
             }
