@@ -48,6 +48,11 @@ put_folded_table() {
   put_table "$1" "$2.folded" "$3"
 }
 
+# make_venv DIR: keeps the Python environment in DIR if it has the version of python3, and otherwise creates it anew
+make_venv() {
+  [[ -x $1/bin/pip && $("$1/bin/python" --version 2>&1) == "$(python3 --version)" ]] || python3 -m venv --clear "$1"
+}
+
 need_python() {
   command -v python3 >/dev/null || die "'python3' not found: --follower needs it"
 }
