@@ -185,9 +185,7 @@ impl<C: Connection> Broker<C> {
         let state = self.replica.state();
         let filters = match self.clients.audience(group, None) {
             Some(audience) if !self.reads_retries(group, &audience) => return Vec::new(),
-            Some(audience) => {
-                audience.variants.iter().filter_map(|variant| variant.filter(topic)).cloned().collect()
-            }
+            Some(_) => self.delivery_control.own_filters(group, topic),
             None => match self.delivery_control.own_filters(group, topic) {
                 own if own.is_empty()
                     && !state.groups.is_lane(group)

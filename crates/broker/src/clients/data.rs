@@ -17,7 +17,7 @@ pub trait Connection: Send + Sync + 'static {
     fn is_grpc(&self) -> bool {
         false
     }
-    /// Returns true if the client has named its topics only in its receives, so that it may have more.
+    /// Returns true if the client has not listed its topics over this connection, but names one in each receive.
     fn has_partial_subscriptions(&self) -> bool {
         false
     }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::address_counts::AddressCounts;
 use super::data::{Client, Connection, ConsumeSettings, ConsumerData, MessageModel, Subscription};
 use super::members::{Member, Members};
-use super::subscriptions::{Declared, MemberSubscriptions, Subscriptions, distinct_variants, fingerprint_of};
+use super::subscriptions::{Declared, DistinctVariants, MemberSubscriptions, Subscriptions, fingerprint_of};
 
 struct SubscriptionVariant {
     subscriptions: Arc<Subscriptions>,
@@ -35,6 +35,8 @@ pub(super) struct ConsumerGroup<C: Connection> {
     /// The subscriptions of each variant that has a consumer. An older connection of a consumer can still have the
     /// subscriptions that this consumer has replaced over another connection, and these are left out.
     pub(super) running: Arc<[Arc<Subscriptions>]>,
+    /// The number of ways in which the consumers are known to subscribe, as the diagnostic log has it.
+    logged_ways: usize,
     /// The subscribed topics, by the hashes of their names.
     pub(super) topic_times: BTreeMap<u64, TopicTimes>,
 }
@@ -46,6 +48,7 @@ impl<C: Connection> Default for ConsumerGroup<C> {
             members: Members::default(),
             variants: BTreeMap::new(),
             running: Arc::default(),
+            logged_ways: 0,
             topic_times: BTreeMap::new(),
         }
     }
@@ -63,16 +66,18 @@ impl<C: Connection> ConsumerGroup<C> {
 
     /// Returns the subscriptions that a heartbeat gives the member on a connection. A version that is not newer replaces
     /// nothing, because heartbeats can overtake each other. Partial subscriptions add to those that the client already has,
-    /// over whichever connection.
+    /// over whichever connection, unless a later list of its topics has replaced them.
     pub(super) fn subscriptions_after(&self, client: &Client<C>, data: &ConsumerData) -> MemberSubscriptions {
         let before =
             self.members.get(client.connection.id()).and_then(|member| member.subscriptions.as_ref());
         let is_partial = client.connection.has_partial_subscriptions();
         let present = is_partial.then(|| self.present_subscriptions(&client.id)).flatten();
         let kept: Vec<_> = present.into_iter().flat_map(MemberSubscriptions::declared).collect();
+        let listed = present.filter(|present| !present.is_partial);
+        let oldest = listed.and_then(|listed| listed.versions.iter().copied().min()).unwrap_or(i64::MIN);
         let mut declared = Declared::new();
         let mut versions = BTreeMap::new();
-        for new in data.subscriptions.iter().chain(&kept) {
+        for new in data.subscriptions.iter().filter(|own| own.version >= oldest).chain(&kept) {
             let topic = new.topic.as_str();
             let known =
                 before.and_then(|before| before.get(topic)).filter(|(version, _)| *version >= new.version);
@@ -94,7 +99,7 @@ impl<C: Connection> ConsumerGroup<C> {
             versions: versions.into_values().collect(),
             starts_at_end,
             from_where: data.consume_settings.from_where,
-            is_partial,
+            is_partial: is_partial && listed.is_none(),
         }
     }
 
@@ -142,26 +147,34 @@ impl<C: Connection> ConsumerGroup<C> {
     /// Brings [`Self::running`] up to date after a change of the members, and logs when they begin or cease to disagree.
     /// Returns the earlier value if it has changed.
     pub(super) fn update_running(&mut self, group: &str) -> Option<Arc<[Arc<Subscriptions>]>> {
-        let running: Vec<_> = match self.has_several_variants() {
-            true => distinct_variants(self.all_present_subscriptions().collect()),
-            false => self.variants.values().map(|variant| variant.subscriptions.clone()).collect(),
+        let running: Vec<_> = if self.has_several_variants() {
+            let distinct = DistinctVariants::of(self.all_present_subscriptions());
+            let running = distinct.subscriptions();
+            self.log_conflict(group, if distinct.conflict() { running.len() } else { 1 });
+            running
+        } else {
+            self.log_conflict(group, self.variants.len());
+            self.variants.values().map(|variant| variant.subscriptions.clone()).collect()
         };
         if *running == *self.running {
             return None;
         }
-        let ways = running.len();
-        if ways > self.running.len().max(1) {
+        self.note_topics();
+        Some(std::mem::replace(&mut self.running, running.into()))
+    }
+
+    fn log_conflict(&mut self, group: &str, ways: usize) {
+        let before = std::mem::replace(&mut self.logged_ways, ways);
+        if ways > before.max(1) {
             tracing::warn!(
                 event = "subscription-conflict",
                 group,
                 ways,
                 "the consumers of a consumer group have different subscriptions"
             );
-        } else if ways == 1 && self.running.len() > 1 {
+        } else if ways == 1 && before > 1 {
             tracing::info!(group, "the consumers of a consumer group have the same subscriptions again");
         }
-        self.note_topics();
-        Some(std::mem::replace(&mut self.running, running.into()))
     }
 
     /// A topic counts as added even if only partial subscriptions lack it, because that can only move its start earlier.
@@ -197,6 +210,13 @@ impl<C: Connection> ConsumerGroup<C> {
 
     fn all_present_subscriptions(&self) -> impl Iterator<Item = &MemberSubscriptions> {
         self.members.client_ids().filter_map(|id| self.present_subscriptions(id))
+    }
+
+    /// Returns true if a consumer has neither listed its topics nor named this one.
+    pub(super) fn has_unknown_filter(&self, topic: &str) -> bool {
+        self.members.client_ids().any(|id| {
+            self.present_subscriptions(id).is_none_or(|own| own.is_partial && own.get(topic).is_none())
+        })
     }
 
     /// Returns the client id and the subscriptions of each member. Several remoting clients can have the same id, whereas

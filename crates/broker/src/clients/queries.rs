@@ -16,7 +16,7 @@ use super::group::ConsumerGroup;
 use super::listing::Position;
 use super::members::{Member, Members, accepting_broker};
 use super::registry::ClientRegistry;
-use super::subscriptions::{MemberSubscriptions, Subscriptions, distinct_variants};
+use super::subscriptions::{DistinctVariants, MemberSubscriptions, Subscriptions};
 
 /// The groups that a client has registered for over one connection.
 #[derive(Debug)]
@@ -82,13 +82,11 @@ impl<C: Connection> ClientRegistry<C> {
         let tables = self.tables.lock();
         let members =
             || tables.consumers.get(group).into_iter().flat_map(ConsumerGroup::subscriptions_by_member);
-        let distinct = distinct_variants(members().map(|(_, own)| own).collect());
-        if distinct.len() <= 1 {
+        let distinct = DistinctVariants::of(members().map(|(_, own)| own));
+        if !distinct.conflict() {
             return Vec::new();
         }
-        let differing = members().filter(|(_, own)| {
-            distinct.binary_search_by_key(&own.shared.fingerprint, |variant| variant.fingerprint).is_ok()
-        });
+        let differing = members().filter(|(_, own)| distinct.has(&own.shared));
         by_variant(differing).into_iter().map(|(_, ids)| ids).collect()
     }
 
@@ -252,6 +250,11 @@ impl<C: Connection> ClientRegistry<C> {
     /// Returns true if a member of a consumer group has declared its subscriptions.
     pub fn has_subscriber(&self, group: &str) -> bool {
         self.tables.lock().consumers.get(group).is_some_and(|group| !group.running.is_empty())
+    }
+
+    /// Returns true if a member of a consumer group may have a filter for a topic that it has not shown yet.
+    pub(crate) fn has_unknown_filter(&self, group: &str, topic: &str) -> bool {
+        self.tables.lock().consumers.get(group).is_some_and(|group| group.has_unknown_filter(topic))
     }
 
     /// Returns the version of a consumer group's subscription to a topic.

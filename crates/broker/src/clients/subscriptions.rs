@@ -130,7 +130,7 @@ pub(crate) struct MemberSubscriptions {
     /// See [`ConsumeSettings::surely_starts_at_end`](super::data::ConsumeSettings::surely_starts_at_end).
     pub(super) starts_at_end: bool,
     pub(super) from_where: ConsumeFromWhere,
-    /// See [`Connection::has_partial_subscriptions`](super::data::Connection::has_partial_subscriptions).
+    /// True if the consumer has not listed its topics over any connection, so that it may have more.
     pub(super) is_partial: bool,
 }
 
@@ -152,17 +152,41 @@ impl MemberSubscriptions {
     }
 }
 
-/// Returns the subscriptions of some consumers that are known to differ, sorted by fingerprint. Partial ones are left out if
-/// others include them, because nothing shows that their consumer lacks the remaining topics.
-pub(super) fn distinct_variants(mut all: Vec<&MemberSubscriptions>) -> Vec<Arc<Subscriptions>> {
-    all.sort_by_key(|own| (Reverse(own.versions.len()), own.shared.fingerprint, own.is_partial));
-    all.dedup_by_key(|own| own.shared.fingerprint);
-    let is_included = |own: &MemberSubscriptions| {
-        let mut longer = all.iter().take_while(|other| other.versions.len() > own.versions.len());
-        own.is_partial && longer.any(|other| other.shared.includes(&own.shared))
-    };
-    let mut variants: Vec<_> =
-        all.iter().filter(|own| !is_included(own)).map(|own| own.shared.clone()).collect();
-    variants.sort_by_key(|variant| variant.fingerprint);
-    variants
+/// The distinct subscriptions of some consumers, sorted by fingerprint.
+pub(super) struct DistinctVariants<'a>(Vec<&'a MemberSubscriptions>);
+
+impl<'a> DistinctVariants<'a> {
+    /// Leaves out partial subscriptions that others include, because nothing shows that their consumer lacks the other topics.
+    pub(super) fn of(all: impl Iterator<Item = &'a MemberSubscriptions>) -> Self {
+        let mut all: Vec<_> = all.collect();
+        all.sort_by_key(|own| (Reverse(own.versions.len()), own.shared.fingerprint, own.is_partial));
+        all.dedup_by_key(|own| own.shared.fingerprint);
+        let is_included = |own: &MemberSubscriptions| {
+            let mut longer = all.iter().take_while(|other| other.versions.len() > own.versions.len());
+            own.is_partial && longer.any(|other| other.shared.includes(&own.shared))
+        };
+        let mut variants: Vec<_> = all.iter().copied().filter(|own| !is_included(own)).collect();
+        variants.sort_by_key(|own| own.shared.fingerprint);
+        Self(variants)
+    }
+
+    pub(super) fn subscriptions(&self) -> Vec<Arc<Subscriptions>> {
+        self.0.iter().map(|own| own.shared.clone()).collect()
+    }
+
+    pub(super) fn has(&self, subscriptions: &Subscriptions) -> bool {
+        self.0.binary_search_by_key(&subscriptions.fingerprint, |own| own.shared.fingerprint).is_ok()
+    }
+
+    /// Returns true if the consumers are known to differ. Partial subscriptions alone show that only by two filters for one topic.
+    pub(super) fn conflict(&self) -> bool {
+        let mut filters = BTreeMap::new();
+        let is_second_filter = |own: &'a CompiledSubscription| {
+            let filter = own.filter.as_ref().ok();
+            *filters.entry(&own.data.topic).or_insert(filter) != filter
+        };
+        self.0.len() > 1
+            && (self.0.iter().any(|own| !own.is_partial)
+                || self.0.iter().flat_map(|own| own.shared.all()).any(is_second_filter))
+    }
 }

@@ -224,8 +224,16 @@ fn record_consumer(
         if is_new {
             (state.consumer, state.subscriptions) = (Some((group.to_owned(), kind)), Default::default());
         }
-        let has_changed = subscription
-            .is_some_and(|(topic, filter)| subscribe(&mut state, topic, filter, context.process.epoch_ms()));
+        let has_changed = subscription.is_some_and(|(topic, filter)| {
+            let version = context.process.epoch_ms();
+            // The registry drops a partial subscription that is older than the settings on another connection.
+            if !client.has_listed_topics.load(Ordering::Relaxed)
+                && let Some(known) = state.subscriptions.get_mut(topic)
+            {
+                known.version = version;
+            }
+            subscribe(&mut state, topic, filter, version)
+        });
         is_new
             || has_changed
             || state

@@ -24,6 +24,9 @@ use crate::state::{
 
 /// A consumer has left once it has been away for this long. Before that, it may only be connecting again.
 const ABSENCE_TIME: Duration = Duration::from_secs(5);
+/// A filter stays for up to this long while a consumer has not shown its own. gRPC clients repeat their settings within ten
+/// minutes of a reconnect, except for Rust's, which never lists its topics.
+const UNKNOWN_FILTER_TIME_MAX: Duration = Duration::from_mins(15);
 /// A consumer that is being drained has shown its queues by its pulls after this time, and the other broker groups have
 /// reported on it.
 const DRAIN_TIME_MIN: Duration = Duration::from_secs(3);
@@ -43,7 +46,16 @@ pub(super) struct Watch {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Waited {
-    Filter { topic: String, expression: String },
+    /// No consumer has shown this filter.
+    Unseen {
+        topic: String,
+        expression: String,
+    },
+    /// All consumers have shown that they lack this filter.
+    Absent {
+        topic: String,
+        expression: String,
+    },
     Consumer(String),
 }
 
@@ -145,7 +157,7 @@ impl Watch {
             if keeps_filters || !has_only_broadcasters && !group.is_ended_lane() {
                 after.filters = contested_filters(&before.filters, variants, keeps_filters);
                 if !keeps_filters || !variants.is_empty() {
-                    note_departures(parts.replica, &mut after.filters, variants, &mut clocks, knows_all);
+                    note_departures(parts, name, &mut after.filters, variants, &mut clocks, knows_all);
                 }
             }
             for id in group.draining() {
@@ -199,8 +211,9 @@ impl Watch {
 }
 
 /// `knows_all` is false while a running consumer may not have registered with this leader yet.
-fn note_departures(
-    replica: &Replica,
+fn note_departures<C: Connection>(
+    DeployTaskParts { replica, clients, .. }: &DeployTaskParts<'_, C>,
+    group: &str,
     filters: &mut [ContestedFilter],
     variants: &[Arc<Subscriptions>],
     clocks: &mut Clocks,
@@ -211,8 +224,11 @@ fn note_departures(
         if is_running {
             known.departure = None;
         } else if known.departure.is_none() {
-            let absent = Waited::Filter { topic: known.topic.clone(), expression: known.expression.clone() };
-            known.departure = (clocks.time_of(absent) >= ABSENCE_TIME && knows_all).then(|| Departure {
+            let unseen = Waited::Unseen { topic: known.topic.clone(), expression: known.expression.clone() };
+            let absent = Waited::Absent { topic: known.topic.clone(), expression: known.expression.clone() };
+            let has_left = clocks.time_of(unseen) >= UNKNOWN_FILTER_TIME_MAX
+                || !clients.has_unknown_filter(group, &known.topic) && clocks.time_of(absent) >= ABSENCE_TIME;
+            known.departure = (has_left && knows_all).then(|| Departure {
                 physical_offset: replica.store().dispatched_physical_offset(),
                 time_ms: replica.group().clock().now_ms(),
             });

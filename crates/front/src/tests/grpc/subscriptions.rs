@@ -30,16 +30,23 @@ fn subscription(topics: &[&str]) -> pb::settings::PubSub {
 
 /// Receives once over a new connection, which stays open.
 async fn receive_without_settings(broker: &BrokerServer, id: &str, topic: &str, tags: &str) -> GrpcClient {
-    pass_version().await;
     let client = GrpcClient::connect(broker, id).await;
+    receive_nothing(&client, topic, tags).await;
+    client
+}
+
+async fn receive_nothing(client: &GrpcClient, topic: &str, tags: &str) {
+    pass_version().await;
+    assert_eq!(client.try_receive(&receive_of(topic, tags)).await.0, Code::MessageNotFound);
+}
+
+fn receive_of(topic: &str, tags: &str) -> pb::ReceiveMessageRequest {
     let filter = pb::FilterExpression { r#type: pb::FilterType::Tag.into(), expression: tags.into() };
-    let request = pb::ReceiveMessageRequest {
+    pb::ReceiveMessageRequest {
         message_queue: queue(topic, -1),
         filter_expression: Some(filter),
         ..push_receive_for(Duration::ZERO)
-    };
-    assert_eq!(client.try_receive(&request).await.0, Code::MessageNotFound);
-    client
+    }
 }
 
 /// The version of a subscription is the time in milliseconds.
@@ -102,6 +109,19 @@ async fn consumer_without_settings_differs_in_a_filter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumers_that_have_reached_different_topics_differ_only_in_a_filter() {
+    let f = start_with_two_topics().await;
+    let _one = receive_without_settings(&f.broker, "one", "T", "*").await;
+    let _other = receive_without_settings(&f.broker, "other", "U", "*").await;
+    assert!(conflicts(&f.broker).is_empty());
+    assert_eq!(topics(&f.broker), ["T", "U"]);
+
+    let _narrow = receive_without_settings(&f.broker, "other", "T", "paid").await;
+    assert_eq!(conflicts(&f.broker), [["one"], ["other"]]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_over_separate_connections_add_up_until_settings_replace_them() {
     let f = start_with_two_topics().await;
     let mut calls = Vec::new();
@@ -116,5 +136,59 @@ async fn calls_over_separate_connections_add_up_until_settings_replace_them() {
     let _later = receive_without_settings(&f.broker, "one", "T", "*").await;
     assert!(conflicts(&f.broker).is_empty());
     assert_eq!(topics(&f.broker), ["T"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn listed_topics_count_for_the_calls_over_other_connections() {
+    let f = start_with_two_topics().await;
+    let _streams =
+        [declare(&f.broker, "narrow", &["T"]).await, declare(&f.broker, "wide", &["T", "U"]).await];
+    let _call = receive_without_settings(&f.broker, "narrow", "T", "*").await;
+    assert_eq!(conflicts(&f.broker), [["narrow"], ["wide"]]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dropped_topic_returns_only_with_a_receive_of_its_own() {
+    let f = start_with_two_topics().await;
+    let pooled = receive_without_settings(&f.broker, "c", "U", "*").await;
+    pass_version().await;
+    let _stream = declare(&f.broker, "c", &["T"]).await;
+    receive_nothing(&pooled, "T", "*").await;
+    assert_eq!(topics(&f.broker), ["T"]);
+
+    receive_nothing(&pooled, "U", "*").await;
+    // A changed filter renews the registration at once.
+    receive_nothing(&pooled, "T", "paid").await;
+    assert_eq!(topics(&f.broker), ["T", "U"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn filter_counts_until_each_consumer_has_shown_its_own() {
+    let f = start_with_two_topics().await;
+    let departures = |f: &Fixture| -> Vec<bool> {
+        let known = f.state.deployments.get("G").unwrap_or_default();
+        known.filters.iter().map(|filter| filter.departure.is_some()).collect()
+    };
+    let old = receive_without_settings(&f.broker, "old", "T", "paid").await;
+    let before_reconnect = receive_without_settings(&f.broker, "new", "T", "paid || refund").await;
+    let returned = receive_without_settings(&f.broker, "returned", "U", "*").await;
+    f.wait_until(|f| departures(f).len() == 2).await;
+    drop(before_reconnect);
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").len() == 2).await;
+    // A filter whose consumer is known to have left stops counting after five seconds.
+    tokio::time::sleep(Duration::from_secs(8)).await;
+
+    old.send(message("refund", |system| system.tag = Some("refund".into()))).await;
+    f.wait_until(|f| f.broker.context.broker.queues().offset_bounds("T", 0).1 == 1).await;
+    receive_nothing(&old, "T", "paid").await;
+    assert_eq!(f.state.deferred.count_of("G"), 1);
+    assert!(!f.broker.context.broker.has_only_unmatched_deferred("G"));
+
+    receive_nothing(&returned, "T", "paid").await;
+    f.wait_until(|f| departures(f).contains(&true)).await;
+    assert!(f.broker.context.broker.has_only_unmatched_deferred("G"));
     f.stop().await;
 }
