@@ -212,10 +212,12 @@ impl<C: Connection> ConsumerGroup<C> {
         self.members.client_ids().filter_map(|id| self.present_subscriptions(id))
     }
 
-    /// Returns true if a consumer has neither listed its topics nor named this one.
-    pub(super) fn has_unknown_filter(&self, topic: &str) -> bool {
-        self.members.client_ids().any(|id| {
-            self.present_subscriptions(id).is_none_or(|own| own.is_partial && own.get(topic).is_none())
+    /// Returns the ids of the consumers that have not listed their topics, each with true if it names this one.
+    pub(super) fn partial_consumers(&self, topic: &str) -> impl Iterator<Item = (Arc<str>, bool)> {
+        self.members.client_ids().filter_map(move |id| {
+            let own = self.present_subscriptions(id);
+            own.is_none_or(|own| own.is_partial)
+                .then(|| (id.clone(), own.is_some_and(|own| own.get(topic).is_some())))
         })
     }
 

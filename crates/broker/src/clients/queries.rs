@@ -252,9 +252,10 @@ impl<C: Connection> ClientRegistry<C> {
         self.tables.lock().consumers.get(group).is_some_and(|group| !group.running.is_empty())
     }
 
-    /// Returns true if a member of a consumer group may have a filter for a topic that it has not shown yet.
-    pub(crate) fn has_unknown_filter(&self, group: &str, topic: &str) -> bool {
-        self.tables.lock().consumers.get(group).is_some_and(|group| group.has_unknown_filter(topic))
+    /// Returns the ids of a consumer group's members that have not listed their topics, each with true if it names this one.
+    pub(crate) fn partial_consumers(&self, group: &str, topic: &str) -> Vec<(Arc<str>, bool)> {
+        let tables = self.tables.lock();
+        tables.consumers.get(group).into_iter().flat_map(|group| group.partial_consumers(topic)).collect()
     }
 
     /// Returns the version of a consumer group's subscription to a topic.

@@ -56,6 +56,11 @@ enum Waited {
         topic: String,
         expression: String,
     },
+    /// A consumer that has not listed its topics has last named this one.
+    Named {
+        topic: String,
+        consumer: Arc<str>,
+    },
     Consumer(String),
 }
 
@@ -66,9 +71,21 @@ struct Clocks {
 }
 
 impl Clocks {
-    fn time_of(&mut self, waited: Waited) -> Duration {
+    fn start_of(&mut self, waited: Waited) -> Instant {
         let since = self.earlier.remove(&waited).unwrap_or_else(Instant::now);
-        self.present.entry(waited).or_insert(since).elapsed()
+        *self.present.entry(waited).or_insert(since)
+    }
+
+    fn time_of(&mut self, waited: Waited) -> Duration {
+        self.start_of(waited).elapsed()
+    }
+
+    /// Returns when something has last happened. That is forgotten after a round which does not ask.
+    fn last_time_of(&mut self, waited: Waited, is_happening: bool) -> Option<Instant> {
+        let known = self.earlier.remove(&waited).or_else(|| self.present.get(&waited).copied());
+        let last = is_happening.then(Instant::now).or(known)?;
+        self.present.insert(waited, last);
+        Some(last)
     }
 }
 
@@ -226,8 +243,15 @@ fn note_departures<C: Connection>(
         } else if known.departure.is_none() {
             let unseen = Waited::Unseen { topic: known.topic.clone(), expression: known.expression.clone() };
             let absent = Waited::Absent { topic: known.topic.clone(), expression: known.expression.clone() };
-            let has_left = clocks.time_of(unseen) >= UNKNOWN_FILTER_TIME_MAX
-                || !clients.has_unknown_filter(group, &known.topic) && clocks.time_of(absent) >= ABSENCE_TIME;
+            let unseen_since = clocks.start_of(unseen);
+            let mut are_all_known = true;
+            // Behind a proxy with a connection for each call, a consumer shows only the topic of its present receive.
+            for (consumer, names_topic) in clients.partial_consumers(group, &known.topic) {
+                let named = Waited::Named { topic: known.topic.clone(), consumer };
+                are_all_known &= clocks.last_time_of(named, names_topic) >= Some(unseen_since);
+            }
+            let has_left = unseen_since.elapsed() >= UNKNOWN_FILTER_TIME_MAX
+                || are_all_known && clocks.time_of(absent) >= ABSENCE_TIME;
             known.departure = (has_left && knows_all).then(|| Departure {
                 physical_offset: replica.store().dispatched_physical_offset(),
                 time_ms: replica.group().clock().now_ms(),

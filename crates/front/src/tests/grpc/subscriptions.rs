@@ -187,8 +187,19 @@ async fn filter_counts_until_each_consumer_has_shown_its_own() {
     assert_eq!(f.state.deferred.count_of("G"), 1);
     assert!(!f.broker.context.broker.has_only_unmatched_deferred("G"));
 
-    receive_nothing(&returned, "T", "paid").await;
-    f.wait_until(|f| departures(f).contains(&true)).await;
+    // Each further receive has a connection of its own, as behind nginx.
+    let mut call = returned;
+    let began = Instant::now();
+    for (topic, tags) in [("T", "paid"), ("U", "*")].into_iter().cycle() {
+        if departures(&f).contains(&true) {
+            break;
+        }
+        assert!(began.elapsed() < 6 * TEST_TIMEOUT, "the wider filter still counts");
+        drop(call);
+        f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("G").len() == 1).await;
+        call = receive_without_settings(&f.broker, "returned", topic, tags).await;
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+    }
     assert!(f.broker.context.broker.has_only_unmatched_deferred("G"));
     f.stop().await;
 }
