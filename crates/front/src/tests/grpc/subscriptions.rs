@@ -184,6 +184,8 @@ async fn filter_counts_until_each_consumer_has_shown_its_own() {
     old.send(message("refund", |system| system.tag = Some("refund".into()))).await;
     f.wait_until(|f| f.broker.context.broker.queues().offset_bounds("T", 0).1 == 1).await;
     receive_nothing(&old, "T", "paid").await;
+    // An empty answer does not wait for the entry that passes the message.
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(1)).await;
     assert_eq!(f.state.deferred.count_of("G"), 1);
     assert!(!f.broker.context.broker.has_only_unmatched_deferred("G"));
 
