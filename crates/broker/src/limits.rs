@@ -160,6 +160,8 @@ pub(crate) const BROADCASTERS_MAX: usize = 200_000;
 pub(crate) const AWAITED_READERS_MAX: usize = 1_000_000;
 /// Limits the rules of forgotten lanes that still apply, counted once for each topic.
 pub(crate) const FENCES_MAX: usize = 20_000;
+/// Limits the expressions of isolated lanes, including those that have been replaced or deleted but whose messages still exist.
+pub(crate) const ISOLATIONS_MAX: usize = 10_000;
 /// Most consumers have returned this long after a restore. Later, a client without a heartbeat has probably only reconnected, or is
 /// rocketmq-mqtt, which commits for devices that never pull.
 pub(crate) const RETURN_MS: i64 = 6 * 3_600_000;

@@ -102,3 +102,24 @@ fn node_without_a_replica_accepts_no_login_while_it_reaches_nobody() {
     cluster.start(&FOUNDERS);
     wait_until("the next login", || status() == 200);
 }
+
+#[test]
+fn isolated_lane_keeps_its_messages_from_the_base_group_on_an_added_broker_group_too() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    for command in [
+        "group create ledger",
+        "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true",
+        "group change trial --end-lane",
+        "cluster add-broker broker-b --yes",
+        "topic create Sales --queues 1",
+        "send Sales fake --property env=1 --queue broker-a/0",
+        "send Sales fake --property env=1 --queue broker-b/0",
+        "send Sales real --queue broker-b/0",
+    ] {
+        cluster.succeed(1, command);
+    }
+    assert!(cluster.succeed(1, "group show ledger").contains("env>0 (isolated)"));
+    let received = cluster.succeed(1, "receive Sales --group ledger");
+    assert!(received.contains("real") && !received.contains("fake"), "{received}");
+}

@@ -126,7 +126,10 @@ impl<C: Connection> Broker<C> {
         if let Some(name) = addressee(message) {
             return lane_set.members().find(|member| *member == name).map(str::to_owned);
         }
-        let owner = owners.owner_of(group, message, &mut 0)?;
+        // An isolated lane also claims the messages from before its start, although it does not read them.
+        let has_begun =
+            |owner: &&str| lane_set.start_of(owner) <= Some(message.physical_offset().cast_unsigned());
+        let owner = owners.owner_of(group, message, &mut 0).filter(has_begun)?;
         // The owner's state tells of its copies too, but not of one that it has passed on.
         let is_passed = self.consume_state_of(owner, message) == Some(ConsumeState::Passed)
             || self.replica.state().groups.get(owner).is_some_and(|lane| lane.is_ended_lane());
@@ -183,21 +186,15 @@ impl<C: Connection> Broker<C> {
     /// Returns the filters with which a consumer group takes the retries of a topic, or did until its consumers stopped.
     fn retry_filters(&self, group: &str, topic: &str) -> Vec<Filter> {
         let state = self.replica.state();
-        let filters = match self.clients.audience(group, None) {
-            Some(audience) if !self.reads_retries(group, &audience) => return Vec::new(),
-            Some(_) => self.delivery_control.own_filters(group, topic),
-            None => match self.delivery_control.own_filters(group, topic) {
-                own if own.is_empty()
-                    && !state.groups.is_lane(group)
-                    && state.offsets.has_begun(group, topic) =>
-                {
-                    vec![Filter::All]
-                }
-                own => own,
-            },
-        };
-        let has_unknown_reader =
-            filters.is_empty() && self.offsets.readers.reads(Protocol::Pull, group, topic);
-        if has_unknown_reader { vec![Filter::All] } else { filters }
+        let audience = self.clients.audience(group, None);
+        if audience.as_ref().is_some_and(|audience| !self.reads_retries(group, audience)) {
+            return Vec::new();
+        }
+        let filters = self.delivery_control.own_filters(group, topic);
+        let is_away =
+            || audience.is_none() && !state.groups.is_lane(group) && state.offsets.has_begun(group, topic);
+        let is_unknown =
+            filters.is_empty() && (is_away() || self.offsets.readers.reads(Protocol::Pull, group, topic));
+        if is_unknown { vec![Filter::All] } else { filters }
     }
 }

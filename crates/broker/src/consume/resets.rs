@@ -459,7 +459,7 @@ impl OffsetResetter {
 
     /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. The destination also gets the
     /// deferred messages and the retries, because the offsets are beyond these unconsumed messages. A base group stands for its
-    /// lane set on both sides, so the copy has the lowest offset of its members.
+    /// lane set on both sides, so the copy has the lowest offset of the members that are not isolated.
     pub(crate) async fn copy_offsets(
         &self,
         source: &str,
@@ -479,9 +479,12 @@ impl OffsetResetter {
         commits.retain(|start| state.offsets.get(source, &start.topic, start.queue_id).is_none());
         commits.extend(state.offsets.of_group(source).into_iter().filter(|commit| is_copied(&commit.topic)));
         let lane_set = state.lanes.lane_set_of(source).filter(|lane_set| lane_set.base == source);
+        let is_shared = |lane: &str| !state.groups.is_isolated_lane(lane);
+        let mut shared: Vec<_> = lane_set.iter().flat_map(|lane_set| lane_set.lanes()).collect();
+        shared.retain(|lane| is_shared(lane));
         let mut resets = Vec::new();
         for OffsetCommit { topic, queue_id, mut offset, .. } in commits {
-            for lane in lane_set.iter().flat_map(|lane_set| lane_set.lanes()) {
+            for lane in &shared {
                 let own = state.offsets.get(lane, &topic, queue_id);
                 offset = offset
                     .min(own.or_else(|| self.queues.lane_start(lane, &topic, queue_id)).unwrap_or(offset));
@@ -489,8 +492,9 @@ impl OffsetResetter {
             resets.push(OffsetCommit { group: destination.to_owned(), topic, queue_id, offset });
         }
         self.replica.wait_until_visible().await;
-        let mut holders: BTreeSet<_> = self.owing_lanes(source).into_iter().collect();
-        holders.extend(lane_set.iter().flat_map(|lane_set| lane_set.lanes()).map(str::to_owned));
+        let mut holders: BTreeSet<_> =
+            self.owing_lanes(source).into_iter().filter(|lane| is_shared(lane)).collect();
+        holders.extend(shared.into_iter().map(str::to_owned));
         holders.insert(source.to_owned());
         let mut deferred: Vec<_> = holders.iter().flat_map(|group| state.deferred.of_group(group)).collect();
         deferred.retain(|(queue, _)| is_copied(&queue.topic));

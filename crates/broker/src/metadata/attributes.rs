@@ -102,6 +102,7 @@ pub(super) const GROUP_ATTRIBUTES: &[Attribute] = &[
     Attribute::changeable(delivery_attributes::LANE_RULE, AllowedValues::Text),
     Attribute::number(delivery_attributes::LANE_IDLE_MS, 1000, i64::MAX),
     Attribute::word(delivery_attributes::LANE_ENDED, &["true"]),
+    Attribute::word(delivery_attributes::LANE_ISOLATED, &["true", "false"]),
     Attribute::number(delivery_attributes::RATE_LIMIT, 1, 1_000_000_000),
     Attribute::word(delivery_attributes::PAUSED, &["true", "false"]),
     Attribute::changeable(delivery_attributes::DRAINING, AllowedValues::Text),

@@ -6,6 +6,7 @@ use raftmq_message::topic::{is_system_group, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use super::GroupChange;
+use super::isolation::isolation_change;
 use crate::clients::SubscriptionLookup;
 use crate::clients::locks::QueueLockManager;
 use crate::clients::readers::{Protocol, Readers};
@@ -13,7 +14,7 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::filter::Filter;
 use crate::replica::Replica;
-use crate::state::delivery_attributes::{LANE_ENDED, LANE_IDLE_MS, LANE_RULE, Lane};
+use crate::state::delivery_attributes::{LANE_ENDED, LANE_SETTINGS, Lane};
 use crate::state::{GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule, Lanes, SubscriptionGroup};
 
 /// A base group can have this many lanes that have not ended.
@@ -61,10 +62,7 @@ impl LaneChecks {
             ));
         }
         let Some(lane) = after.lane() else {
-            return match [LANE_RULE, LANE_IDLE_MS, LANE_ENDED]
-                .iter()
-                .any(|key| after.attributes.contains_key(*key))
-            {
+            return match LANE_SETTINGS.iter().any(|key| after.attributes.contains_key(*key)) {
                 true => refusal(format!(
                     "cannot change lane settings, because {name} is not a lane. To make a lane, name its \
                      base group when you create it"
@@ -72,6 +70,13 @@ impl LaneChecks {
                 false => Ok(()),
             };
         };
+        if lane.is_isolated && LaneRule::parse(lane.rule).is_ok_and(|rule| rule.is_percentage()) {
+            return refusal(format!(
+                "the lane {name} cannot be isolated with a percentage, which selects ordinary messages of {}: \
+                 use an expression such as env = 'test'",
+                lane.base
+            ));
+        }
         let earlier = before.and_then(SubscriptionGroup::lane);
         let is_same = |earlier: Lane<'_>| earlier.rule == lane.rule && earlier.has_ended == lane.has_ended;
         match earlier {
@@ -178,7 +183,7 @@ pub fn check_lane_rule(name: &str, rule: &str) -> Result<(), Error> {
     LaneRule::parse(rule).map(drop).map_err(invalid)
 }
 
-/// Stores the settings of a lane in one change with its rule, which applies from the position of that change on.
+/// Stores the settings of a lane in one change with its isolation and its rule, which applies from the position of that change on.
 pub(super) async fn store_lane(
     replica: &Arc<Replica>,
     group: &SubscriptionGroup,
@@ -186,6 +191,10 @@ pub(super) async fn store_lane(
 ) -> Result<(), Error> {
     let rule = (!lane.has_ended).then(|| lane.rule.to_owned());
     let command = LaneCommand::SetRule { base: lane.base.to_owned(), lane: group.name.clone(), rule };
-    let change = Change::new::<Groups>(&GroupCommand::Put(group.clone()))?.with_command::<Lanes>(&command)?;
-    Leadership::current(replica)?.write(Entry::Change(Purpose::Ordinary, change)).in_time().await.map(drop)
+    let leadership = Leadership::current(replica)?;
+    let isolation = Box::pin(isolation_change(replica, &leadership, &group.name, lane)).await?;
+    // A search begins anew if the table of lanes has changed meanwhile, so that table changes last.
+    let change = Change::append::<Groups>(isolation, &GroupCommand::Put(group.clone()))?
+        .with_command::<Lanes>(&command)?;
+    leadership.write(Entry::Change(Purpose::Ordinary, change)).in_time().await.map(drop)
 }

@@ -12,7 +12,8 @@ use crate::clients::{ClientCounts, ClientRegistry, Connection};
 use crate::leader::{LeaderTask, Leadership};
 use crate::limits::{
     AWAITED_READERS_MAX, BROADCASTERS_MAX, CHILD_NAME_BYTES_MAX, CHILD_OFFSETS_MAX, FENCES_MAX,
-    IN_FLIGHT_MESSAGES_MAX, LEVEL_RECALLS_MAX, Limits, RECALLS_MAX, REGISTRATION_BYTES_MAX, TableLimits,
+    IN_FLIGHT_MESSAGES_MAX, ISOLATIONS_MAX, LEVEL_RECALLS_MAX, Limits, RECALLS_MAX, REGISTRATION_BYTES_MAX,
+    TableLimits,
 };
 use crate::metadata::dynamic_config::DynamicConfigStore;
 use crate::produce::transactions::HalfMessageLimit;
@@ -204,6 +205,13 @@ fn measure(
             count: state.fences.count(),
             limit: Some(FENCES_MAX),
             remedy: "delete the topics that only lanes read, or shorten their retention",
+        },
+        TableUsage {
+            label: "isolations",
+            what: "expressions of isolated lanes",
+            count: state.isolations.count(),
+            limit: Some(ISOLATIONS_MAX),
+            remedy: "delete ended lanes, and wait until their messages expire",
         },
         TableUsage {
             label: "locks",

@@ -16,7 +16,7 @@ use crate::consume::owed::{Retries, topics_of};
 use crate::counters::traffic::Traffic;
 use crate::error::{Error, LimitReached, MetadataError, NotServing};
 use crate::leader::{CopyLock, Entry, Leadership};
-use crate::metadata::TopicRegistry;
+use crate::metadata::{TopicRegistry, isolation_after_deletion};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, is_retry_queue, is_retry_queue_of, is_shared};
 use crate::replica::Replica;
@@ -262,7 +262,9 @@ impl Deletions {
         kept: Option<Vec<OffsetCommit>>,
     ) -> Result<(), Error> {
         remove_fences(leadership, self.replica.state().fences.of_base(name)).await?;
-        let mut change = Change::new::<Groups>(&GroupCommand::Delete { name: name.to_owned() })?;
+        let isolation = Box::pin(isolation_after_deletion(&self.replica, name)).await?;
+        let mut change =
+            Change::append::<Groups>(isolation, &GroupCommand::Delete { name: name.to_owned() })?;
         if let Some(kept) = kept {
             change = change
                 .with_command::<Offsets>(&OffsetCommand::ForgetGroup(name.to_owned()))?

@@ -6,6 +6,7 @@ use crate::clients::{Connection, SubscriptionLookup};
 use crate::consume::deploy_task::{DeployTaskParts, Straggler, member_behind};
 use crate::consume::owed::{Backlog, Retries, topics_of};
 use crate::error::Error;
+use crate::state::delivery_attributes::LANE_ISOLATED;
 use crate::state::{LaneSet, State};
 
 /// Checks that the deletion of a consumer group leaves no message of a lane without an owner.
@@ -30,10 +31,15 @@ pub(crate) async fn check_deletion<C: Connection>(
     };
     let base = lane.base;
     if !lane.has_ended {
+        let effect = match lane.is_isolated {
+            true => "which gives up its unconsumed messages".to_owned(),
+            false => format!(
+                "so that {base} gets the lane's messages. If it must not get them, set the lane's attribute \
+                 {LANE_ISOLATED}=true before that"
+            ),
+        };
         return Err(Error::ChangeRejected(format!(
-            "cannot delete the consumer group, because {name} is a lane of {base}: end it first, so that \
-             {base} gets the lane's messages. If it must not get them, reset the lane to the end of its topics \
-             before that"
+            "cannot delete the consumer group, because {name} is a lane of {base}: end it first, {effect}"
         )));
     }
     if parts.clients.audience(name, None).is_some() {
@@ -55,6 +61,12 @@ pub(crate) async fn check_deletion<C: Connection>(
         Ok(has_dead_letters || lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
     };
     if state.groups.has(base) && retries.read(has_retries).await? {
+        if lane.is_isolated {
+            return Err(Error::ChangeRejected(format!(
+                "cannot delete the lane {name} yet, because the broker is still giving up its messages. That needs a \
+                 running push or simple consumer of {base}, and waits until the lane's retries are due"
+            )));
+        }
         if parts.clients.is_broadcasting(base) {
             return Err(Error::ChangeRejected(format!(
                 "cannot delete the lane {name}, because {base} has only broadcasting consumers, which cannot take \
@@ -93,7 +105,9 @@ fn remedy<C: Connection>(
     };
     let alternative = if member == lane_set.base {
         String::new()
-    } else if lane_set.sharers().any(|sharer| sharer == member) {
+    } else if lane_set.sharers().any(|sharer| sharer == member)
+        || parts.replica.state().groups.is_isolated_lane(member)
+    {
         format!(", or end {} too", if broadcasts { "that lane" } else { "it" })
     } else {
         // Ending this lane would hand the messages of a test to production.

@@ -12,6 +12,9 @@ pub const LANE_BASE: &str = "lane.base";
 pub const LANE_RULE: &str = "lane.rule";
 pub const LANE_IDLE_MS: &str = "lane.idle.ms";
 pub const LANE_ENDED: &str = "lane.ended";
+pub const LANE_ISOLATED: &str = "lane.isolated";
+/// The attributes that only a lane can have, besides its base group.
+pub const LANE_SETTINGS: [&str; 4] = [LANE_RULE, LANE_IDLE_MS, LANE_ENDED, LANE_ISOLATED];
 pub const RATE_LIMIT: &str = "consume.rate.limit";
 pub const PAUSED: &str = "consume.paused";
 /// The ids of the consumers that are being drained, separated by spaces.
@@ -19,7 +22,7 @@ pub(crate) const DRAINING: &str = "consume.draining";
 
 /// Returns true for the attributes of this module.
 pub(crate) fn is_delivery_attribute(name: &str) -> bool {
-    [LANE_BASE, LANE_RULE, LANE_IDLE_MS, LANE_ENDED, RATE_LIMIT, PAUSED, DRAINING].contains(&name)
+    LANE_SETTINGS.contains(&name) || [LANE_BASE, RATE_LIMIT, PAUSED, DRAINING].contains(&name)
 }
 
 /// Returns the base groups that a change of a consumer group concerns, because that group is a lane or becomes one.
@@ -42,6 +45,8 @@ pub struct Lane<'a> {
     /// The time without consumers after which the lane ends by itself.
     pub idle_time: Option<Duration>,
     pub has_ended: bool,
+    /// True if no other member of the lane set may get a message that the rule matches.
+    pub is_isolated: bool,
 }
 
 impl SubscriptionGroup {
@@ -56,6 +61,7 @@ impl SubscriptionGroup {
             rule: self.attribute(LANE_RULE).unwrap_or_default(),
             idle_time: self.attribute(LANE_IDLE_MS).and_then(|ms| ms.parse().ok()).map(Duration::from_millis),
             has_ended: self.attribute(LANE_ENDED).is_some(),
+            is_isolated: self.attribute(LANE_ISOLATED) == Some("true"),
         })
     }
 
@@ -81,6 +87,10 @@ impl SubscriptionGroup {
 impl Groups {
     pub fn is_lane(&self, name: &str) -> bool {
         self.get(name).is_some_and(|group| group.lane().is_some())
+    }
+
+    pub(crate) fn is_isolated_lane(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|group| group.lane().is_some_and(|lane| lane.is_isolated))
     }
 
     /// Returns all lanes of a base group, even those that its lane set has forgotten.

@@ -442,6 +442,14 @@ fn changes() -> Vec<(&'static str, Change)> {
             "fence put",
             change::<Fences>(NamedCommand::Put(sample_fence(Heir::Nobody { replayed_queues: [2].into() }))),
         ),
+        ("isolation added", change::<Isolations>(NamedCommand::Add { value: sample_isolation(), max: 9 })),
+        ("isolation deleted", change::<Isolations>(NamedCommand::Delete { name: "g l ".into() })),
+        (
+            "isolation put",
+            change::<Isolations>(NamedCommand::Put(
+                sample_isolation().until(IsolationEnd { physical_offset: 9, time_ms: 7 }),
+            )),
+        ),
         (
             "level recall added",
             change::<LevelRecalls>(NamedCommand::Add { value: LevelRecall::new(3, 7), max: 9 }),
@@ -639,6 +647,10 @@ fn sample_fence(heir: Heir) -> Fence {
     Fence::new("g", "t", &rule, heir)
 }
 
+fn sample_isolation() -> Isolation {
+    Isolation::new("g", "l", "a = 1", 4)
+}
+
 fn pop_queue() -> PopQueue {
     PopQueue { group: "p".into(), topic: "t".into(), queue_id: 3 }
 }
@@ -702,7 +714,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        34,
+        35,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

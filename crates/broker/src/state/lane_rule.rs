@@ -32,7 +32,7 @@ impl LaneRule {
         Ok(Self::Buckets((percent / 100.0 * BUCKETS as f64).round() as u64))
     }
 
-    pub(super) fn is_percentage(&self) -> bool {
+    pub(crate) fn is_percentage(&self) -> bool {
         matches!(self, Self::Buckets(_))
     }
 

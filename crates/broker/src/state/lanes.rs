@@ -69,6 +69,10 @@ impl LaneSet {
         self.lanes().filter(|lane| self.end_of(lane).is_none())
     }
 
+    pub(super) fn is_running(&self, lane: &str) -> bool {
+        self.lanes.get(lane).is_some_and(|epochs| end_of(epochs).is_none())
+    }
+
     /// Returns the physical offset before which a lane owns no message.
     pub(crate) fn start_of(&self, lane: &str) -> Option<u64> {
         Some(self.lanes.get(lane)?.first()?.from)
@@ -109,8 +113,8 @@ impl LaneSet {
         rules
     }
 
-    /// Returns the first lane whose rule matches a message, or else the base group. Only [`Owners`](super::Owners) knows whether a
-    /// fence comes before it. Adds the estimated CPU cost to `work`.
+    /// Returns the first lane whose rule matches a message, or else the base group. Only [`Owners`](super::Owners) knows whether an
+    /// isolation or a fence comes before it. Adds the estimated CPU cost to `work`.
     pub(super) fn selected_by_rules(&self, record: &RecordView<'_>, work: &mut usize) -> &str {
         let mut lanes = self.lanes.iter();
         let owner = lanes.find(|(lane, epochs)| {

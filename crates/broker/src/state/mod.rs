@@ -46,6 +46,7 @@
 //! | [`PastBarriers`] | 40 | the barriers of finished changes, for consumer groups that are rewound |
 //! | `Bypasses` | 42 | the offsets that base groups and lanes were given in topics that they do not read |
 //! | `Fences` | 43 | the rules of forgotten lanes, in topics that their lane sets have yet to read |
+//! | `Isolations` | 44 | the expressions whose messages only isolated lanes may get |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -78,6 +79,7 @@ mod golden;
 mod group_queue;
 mod groups;
 mod handover;
+mod isolations;
 mod journal;
 mod kv;
 mod lane_rule;
@@ -155,6 +157,7 @@ pub use group_queue::PopQueue;
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use handover::{Handover, HandoverCommand};
+pub(crate) use isolations::{Claims, Isolation, IsolationEnd, Isolations};
 pub use journal::{Journal, JournalCommand, JournalEntry};
 pub use kv::{KvCommand, KvConfigTable};
 pub(crate) use lane_rule::LaneRule;
@@ -249,6 +252,7 @@ pub struct State {
     pub deployments: Arc<Deployments>,
     pub lanes: Arc<Lanes>,
     pub(crate) fences: Arc<Fences>,
+    pub(crate) isolations: Arc<Isolations>,
     pub broadcasters: Arc<Broadcasters>,
     pub broadcast_places: Arc<BroadcastPlaces>,
     pub awaited_readers: Arc<AwaitedReaders>,
@@ -283,6 +287,7 @@ impl Default for State {
             deployments: Arc::default(),
             lanes: Arc::default(),
             fences: Arc::default(),
+            isolations: Arc::default(),
             broadcasters: Arc::default(),
             broadcast_places: Arc::default(),
             awaited_readers: Arc::default(),
@@ -393,6 +398,7 @@ impl State {
             .with(self.deferred.undecided.clone())
             .with(self.deferred.bypasses.clone())
             .with(self.fences.clone())
+            .with(self.isolations.clone())
     }
 }
 

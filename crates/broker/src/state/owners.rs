@@ -6,13 +6,25 @@ use raftmq_message::RecordView;
 
 use super::State;
 use super::fences::Fence;
+use super::isolations::Claims;
 use super::lanes::LaneSet;
 
-/// The rules that divide one topic: those of a lane set, and the fences that its forgotten rules have left.
+/// The rules that divide one topic: the claims of isolated lanes, the rules of a lane set, and the fences that its forgotten rules
+/// have left.
 #[derive(Default)]
 pub(crate) struct Owners {
+    claims: Claims,
     lane_set: Option<Arc<LaneSet>>,
     fences: Vec<Arc<Fence>>,
+}
+
+impl Claims {
+    /// Returns the claims of the isolated lanes in a consumer group's lane set, including those that the lane set has forgotten.
+    pub(crate) fn of(state: &State, group: &str) -> Self {
+        let settings = state.groups.get(group);
+        let base = settings.as_ref().and_then(|own| own.lane()).map_or(group, |lane| lane.base);
+        state.isolations.claims(base, state.lanes.lane_set_of(base).as_deref())
+    }
 }
 
 impl Owners {
@@ -21,17 +33,23 @@ impl Owners {
         // A rule becomes a fence before it is forgotten, so reading in this order cannot miss it.
         let lane_set = state.lanes.lane_set_of(group);
         let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
-        Self { fences: state.fences.in_topic(base, topic), lane_set }
+        let claims = state.isolations.claims(base, lane_set.as_deref());
+        Self { claims, fences: state.fences.in_topic(base, topic), lane_set }
+    }
+
+    /// Returns the rules for a reader that shares no messages with lanes, and so gets all that are not isolated.
+    pub(crate) fn only_claims(&self) -> Self {
+        Self { claims: self.claims.clone(), ..Self::default() }
     }
 
     /// Returns the rules under which a consumer group owns all messages.
     pub(crate) fn unshared() -> &'static Self {
-        static UNSHARED: Owners = Owners { lane_set: None, fences: Vec::new() };
+        static UNSHARED: Owners = Owners { claims: Claims::NONE, lane_set: None, fences: Vec::new() };
         &UNSHARED
     }
 
     pub(crate) fn is_shared(&self) -> bool {
-        self.lane_set.is_some() || !self.fences.is_empty()
+        self.lane_set.is_some() || !self.fences.is_empty() || !self.claims.is_empty()
     }
 
     /// Returns false if a fence was put up, opened or removed between the two lookups.
@@ -43,14 +61,17 @@ impl Owners {
         self.lane_set.as_deref()
     }
 
-    /// Returns the member of a consumer group's lane set that owns a message, or `None` if a forgotten lane has dealt with it. Adds
-    /// the estimated CPU cost to `work`.
+    /// Returns the member of a consumer group's lane set that owns a message, or `None` if a forgotten lane has dealt with it or
+    /// an ended one isolates it. Adds the estimated CPU cost to `work`.
     pub(crate) fn owner_of<'a>(
         &'a self,
         group: &'a str,
         record: &RecordView<'_>,
         work: &mut usize,
     ) -> Option<&'a str> {
+        if let Some(claim) = self.claims.on(record, work) {
+            return claim.owner();
+        }
         let selected = self.lane_set().map_or(group, |lane_set| lane_set.selected_by_rules(record, work));
         match self.fences.iter().find(|fence| fence.precedes(selected, record, work)) {
             Some(fence) => fence.heir_of(record),

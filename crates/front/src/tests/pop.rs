@@ -12,6 +12,7 @@ mod children;
 mod deployments;
 mod fences;
 mod full_disk;
+mod isolation;
 mod lanes;
 mod leftovers;
 mod priorities;

@@ -124,6 +124,7 @@ cell-failure = failure
 cell-finishing = finishing
 cell-full = full
 cell-inherited-from-topic = that of each message's topic
+cell-isolated-rule = { $rule } (isolated)
 cell-message-gone = expired or deleted
 cell-no = no
 cell-node = node { $node }
@@ -411,7 +412,7 @@ finding-name-server-unreachable = The name server { $address } has no routes to 
 finding-name-server-unreachable-remedy = Add the name server to `namesrv` on the broker group's nodes, and check that they can reach it.
 finding-no-consumers = Consumer group { $group } has no connected consumer{ $backlog }.
 finding-no-consumers-at-broker = Consumer group { $group } lags on { $broker }, to which none of its consumers is connected.
-finding-no-consumers-lane-remedy = Start the consumers of the lane, or end the lane so that its base group gets the lane's messages. If they are test messages, first reset the lane to the end of its topics.
+finding-no-consumers-lane-remedy = Start the consumers of the lane, or end the lane so that its base group gets the lane's messages. If they are test messages, make sure first that the lane has the attribute lane.isolated=true.
 finding-no-consumers-remedy = Start its consumers, or check that they can reach the brokers.
 finding-no-leader = There is no leader, so no message is stored or delivered.
 finding-no-leader-lag = Consumer group { $group } is { $behind } behind, and { $brokers } has no leader.
@@ -726,6 +727,7 @@ ui-hint-group-attributes = One NAME=VALUE on each line, such as lite.bind.topic=
 ui-hint-in-flight = The consumers have popped these messages and not acknowledged them. The oldest comes first.
 ui-hint-join-member = Start it with raftmq broker --join
 ui-hint-keys = Separated by spaces
+ui-hint-lane-attributes = One NAME=VALUE on each line. lane.isolated=true keeps the messages of a test from the base group for good
 ui-hint-lane-rule = A percentage such as 5%, or an SQL92 expression
 ui-hint-limit = 0 for no limit
 ui-hint-lite-parent = Empty for light queues

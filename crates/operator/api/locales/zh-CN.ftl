@@ -124,6 +124,7 @@ cell-failure = 失败
 cell-finishing = 正在收尾
 cell-full = 已满
 cell-inherited-from-topic = 与每条消息所属主题相同
+cell-isolated-rule = { $rule }（已隔离）
 cell-message-gone = 已过期或已删除
 cell-no = 否
 cell-node = 节点 { $node }
@@ -551,7 +552,7 @@ finding-name-server-unreachable = NameServer { $address } 中没有 { $name } �
 finding-name-server-unreachable-remedy = 请将它加入该 Broker 组各节点的 namesrv，并确认网络可达。
 finding-no-consumers = 消费者组 { $group } 没有在线的消费者{ $backlog }。
 finding-no-consumers-at-broker = 消费者组 { $group } 在 { $broker } 上有堆积，但没有消费者连接到它。
-finding-no-consumers-lane-remedy = 请启动其消费者，或结束泳道以便基准组接管其消息。如果是测试消息，请先将泳道重置到其各主题的末尾。
+finding-no-consumers-lane-remedy = 请启动其消费者，或结束泳道以便基准组接管其消息。如果是测试消息，请先确认泳道带有属性 lane.isolated=true。
 finding-no-consumers-remedy = 请启动其消费者，或检查它们能否连接到 Broker。
 finding-no-leader = 没有 Leader，消息无法存储和投递。
 finding-no-leader-lag = 消费者组 { $group } 消费延迟 { $behind }，且 { $brokers } 没有 Leader。
@@ -922,6 +923,7 @@ ui-hint-group-attributes = 每行一个 NAME=VALUE，例如 lite.bind.topic=Chat
 ui-hint-in-flight = 这些消息已被消费者取出，但尚未确认。最早的排在最前。
 ui-hint-join-member = 请用 raftmq broker --join 启动
 ui-hint-keys = 以空格分隔
+ui-hint-lane-attributes = 每行一个 NAME=VALUE。lane.isolated=true 可使测试消息永不进入基准组
 ui-hint-lane-rule = 百分比（如 5%）或 SQL92 表达式
 ui-hint-limit = 0 表示不限
 ui-hint-lite-parent = 留空表示轻量队列

@@ -66,7 +66,8 @@ pub struct CreateGroup {
     #[arg(long, value_name = "BASE_GROUP")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_of: Option<String>,
-    /// The rule that selects the lane's messages: a percentage of the keys such as 5%, or an SQL92 expression such as "env = 'test'"
+    /// The rule that selects the lane's messages: a percentage of the keys such as 5%, or an SQL92 expression such as "env = 'test'".
+    /// For a test environment, add --attribute lane.isolated=true, so that these messages never reach the base group
     #[arg(long, value_name = "RULE")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_rule: Option<String>,
@@ -129,7 +130,7 @@ pub struct ChangeGroup {
     #[arg(long, value_name = "DURATION")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane_idle_time: Option<String>,
-    /// End the lane permanently, and give the lane's unconsumed messages to the base group
+    /// End the lane permanently, and give the lane's unconsumed messages to the base group, unless the lane is isolated
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_lane: bool,
@@ -280,6 +281,9 @@ pub struct Lane {
     /// The time without consumers after which the lane ends.
     pub idle_ms: Option<u64>,
     pub has_ended: bool,
+    /// True if the base group and its other lanes never get the messages that the rule matches.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_isolated: bool,
     /// True if the lane has ended and still has a lag. Only the list of a base group's lanes sets this.
     #[serde(default)]
     pub is_handing_back: bool,

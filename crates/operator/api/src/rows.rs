@@ -237,7 +237,7 @@ rows! {
         "Lane": link(&lane.name, Link::Group),
         "Base group": link(&lane.base, Link::Group),
         "State": if lane.has_ended { State(tr!("cell-ended"), Some(Severity::Info)) } else { State(tr!("cell-active"), None) },
-        "Rule": Cell::text(&lane.rule),
+        "Rule": Cell::text(&if lane.is_isolated { tr!("cell-isolated-rule", rule = lane.rule) } else { lane.rule.clone() }),
         "Ends when idle for": Cell::of(lane.idle_ms, Duration),
     }
     Drain, drain {

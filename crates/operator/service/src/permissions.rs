@@ -7,9 +7,7 @@ use raftmq_api::text::name_of;
 use raftmq_api::{Message, Permission, Request, UserRole};
 use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::retry_queues::{GroupTopic, is_retry_queue, require_topic};
-use raftmq_broker::state::delivery_attributes::{
-    LANE_ENDED, LANE_IDLE_MS, LANE_RULE, base_need, bases_of_change,
-};
+use raftmq_broker::state::delivery_attributes::{LANE_SETTINGS, base_need, bases_of_change};
 use raftmq_message::child::light_queues_in;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{TRANS_CHECK_MAX_TIME_TOPIC, WAITING_TOPICS, dlq_topic};
@@ -49,7 +47,7 @@ fn require_for_group(
     );
     // This node may have no replica that knows the lane. The empty name stands for all consumer groups.
     let mut names = signed.keys().filter_map(|name| name.get(1..)).chain(change.cleared.iter().copied());
-    if bases.is_empty() && names.any(|name| [LANE_RULE, LANE_IDLE_MS, LANE_ENDED].contains(&name)) {
+    if bases.is_empty() && names.any(|name| LANE_SETTINGS.contains(&name)) {
         bases.push(String::new());
     }
     bases.iter().map(|base| base_need(base)).chain(change.attributes.binding_need()).try_for_each(require)

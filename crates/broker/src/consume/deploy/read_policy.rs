@@ -98,7 +98,8 @@ pub(super) enum RetryFilter {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadPolicy {
     pub(super) other_filters: Option<OtherFilters>,
-    /// True for a broadcasting consumer in a lane set. It gets every message, because nobody could hand one back to it.
+    /// True for a broadcasting consumer in a lane set. It also gets the messages of lanes that are not isolated, because nobody could
+    /// hand one back to it.
     pub(super) ignores_lanes: bool,
     /// Set for a retry queue, together with the verdict for the retries that the reader does not take.
     pub(super) retries: Option<(RetryFilter, Verdict)>,

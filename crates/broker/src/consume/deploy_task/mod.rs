@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `task` | runs the steps in the modules below, and those of `consume/broadcasters.rs`, once a second |
 //! | `watch` | records which consumers disagree or are drained |
+//! | `sightings` | when consumers that have not listed their topics have last named one |
 //! | `filters` | decides which filters are recorded, and for how long |
 //! | `settle` | defers or forgets the undecided messages that a base group has passed |
 //! | `release` | delivers deferred messages |
 //! | `lanes` | gives lanes their offsets, and ends idle ones |
 //! | `forgetting` | forgets the old rules of lanes, and keeps their fences |
+//! | `isolations` | forgets the expressions of isolated lanes whose messages have expired |
 //! | `defer_unread` | defers the messages that their owner in a lane set will not read |
 //! | `base_starts` | keeps a base group's start in a topic that a lane has begun |
 //! | `take_over` | gives a base group the dead letters and the deferred messages of an ended lane |
@@ -22,10 +24,12 @@ mod drains;
 mod filters;
 mod forgetting;
 mod inherited;
+mod isolations;
 mod lanes;
 mod parts;
 mod release;
 mod settle;
+mod sightings;
 mod take_over;
 mod task;
 mod watch;

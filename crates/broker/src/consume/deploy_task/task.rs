@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::base_starts::review_guessed_start;
 use super::drains::Drains;
 use super::forgetting::{FenceKeeper, forget_passed_rules, review_fence};
+use super::isolations::IsolationKeeper;
 use super::lanes::{LaneKeeper, serve_unread_topics};
 use super::parts::DeployTaskParts;
 use super::release::Releases;
@@ -36,6 +37,7 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
         let mut settlements = Settlements::default();
         let mut keeper = LaneKeeper::new(parts.replica);
         let mut fence_keeper = FenceKeeper::default();
+        let mut isolation_keeper = IsolationKeeper::default();
         let roster = Roster { replica: parts.replica, clients: parts.clients };
         let mut reviewed = Instant::now();
         loop {
@@ -89,6 +91,9 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                         Box::pin(review_fence(parts, &leadership, &fence)).await.map(|()| false),
                     );
                 }
+                Box::pin(isolation_keeper.remove_oldest(parts, &leadership))
+                    .await
+                    .unwrap_or_else(|error| step.fail(error));
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));
                 Box::pin(roster.enter_running(&leadership)).await.unwrap_or_else(|error| step.fail(error));
                 Box::pin(roster.enter_begun_queues(&leadership))

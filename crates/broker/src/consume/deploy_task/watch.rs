@@ -12,6 +12,7 @@ use super::drains::has_messages;
 use super::filters::{contested_filters, forget_passed_filters, running_flags};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
+use super::sightings::Sightings;
 use crate::clients::{Audience, Connection, SubscriptionLookup, Subscriptions};
 use crate::consume::offsets::split_into_batches;
 use crate::error::Error;
@@ -41,6 +42,8 @@ pub(super) struct Watch {
     draining: (Option<u64>, Vec<String>),
     /// For each consumer group, the time since which a filter has had no consumer, or a consumer is being drained.
     since: BTreeMap<String, BTreeMap<Waited, Instant>>,
+    /// For each consumer group, the sightings in each topic of which a filter may have lost its consumers.
+    sightings: BTreeMap<String, BTreeMap<String, Sightings>>,
     updated_at: Instant,
 }
 
@@ -55,11 +58,6 @@ enum Waited {
     Absent {
         topic: String,
         expression: String,
-    },
-    /// A consumer that has not listed its topics has last named this one.
-    Named {
-        topic: String,
-        consumer: Arc<str>,
     },
     Consumer(String),
 }
@@ -79,21 +77,19 @@ impl Clocks {
     fn time_of(&mut self, waited: Waited) -> Duration {
         self.start_of(waited).elapsed()
     }
-
-    /// Returns when something has last happened. That is forgotten after a round which does not ask.
-    fn last_time_of(&mut self, waited: Waited, is_happening: bool) -> Option<Instant> {
-        let known = self.earlier.remove(&waited).or_else(|| self.present.get(&waited).copied());
-        let last = is_happening.then(Instant::now).or(known)?;
-        self.present.insert(waited, last);
-        Some(last)
-    }
 }
 
 impl Watch {
     pub(super) fn new(replica: &Replica) -> Self {
         let inherited =
             Inherited::new(replica.state().deployments.all().iter().map(|known| known.group.clone()));
-        Self { inherited, draining: (None, Vec::new()), since: BTreeMap::new(), updated_at: Instant::now() }
+        Self {
+            inherited,
+            draining: (None, Vec::new()),
+            since: BTreeMap::new(),
+            sightings: BTreeMap::new(),
+            updated_at: Instant::now(),
+        }
     }
 
     /// Returns the consumer groups that have an entry in the table, or need one.
@@ -109,6 +105,7 @@ impl Watch {
         groups.extend(self.draining.1.iter().cloned());
         groups.extend(state.lanes.all().iter().flat_map(|lane_set| lane_set.members()).map(str::to_owned));
         self.since.retain(|group, _| groups.contains(group));
+        self.sightings.retain(|group, _| groups.contains(group));
         groups
     }
 
@@ -174,7 +171,16 @@ impl Watch {
             if keeps_filters || !has_only_broadcasters && !group.is_ended_lane() {
                 after.filters = contested_filters(&before.filters, variants, keeps_filters);
                 if !keeps_filters || !variants.is_empty() {
-                    note_departures(parts, name, &mut after.filters, variants, &mut clocks, knows_all);
+                    let sightings = self.sightings.entry(name.to_owned()).or_default();
+                    note_departures(
+                        parts,
+                        name,
+                        &mut after.filters,
+                        variants,
+                        &mut clocks,
+                        sightings,
+                        knows_all,
+                    );
                 }
             }
             for id in group.draining() {
@@ -234,8 +240,10 @@ fn note_departures<C: Connection>(
     filters: &mut [ContestedFilter],
     variants: &[Arc<Subscriptions>],
     clocks: &mut Clocks,
+    sightings: &mut BTreeMap<String, Sightings>,
     knows_all: bool,
 ) {
+    let earlier = std::mem::take(sightings);
     let running = running_flags(filters, variants);
     for (known, is_running) in filters.iter_mut().zip(running) {
         if is_running {
@@ -244,12 +252,12 @@ fn note_departures<C: Connection>(
             let unseen = Waited::Unseen { topic: known.topic.clone(), expression: known.expression.clone() };
             let absent = Waited::Absent { topic: known.topic.clone(), expression: known.expression.clone() };
             let unseen_since = clocks.start_of(unseen);
-            let mut are_all_known = true;
-            // Behind a proxy with a connection for each call, a consumer shows only the topic of its present receive.
-            for (consumer, names_topic) in clients.partial_consumers(group, &known.topic) {
-                let named = Waited::Named { topic: known.topic.clone(), consumer };
-                are_all_known &= clocks.last_time_of(named, names_topic) >= Some(unseen_since);
-            }
+            let are_all_known = sightings
+                .entry(known.topic.clone())
+                .or_insert_with_key(|topic| {
+                    Sightings::after(earlier.get(topic), clients.partial_consumers(group, topic))
+                })
+                .are_all_since(unseen_since);
             let has_left = unseen_since.elapsed() >= UNKNOWN_FILTER_TIME_MAX
                 || are_all_known && clocks.time_of(absent) >= ABSENCE_TIME;
             known.departure = (has_left && knows_all).then(|| Departure {

@@ -7,7 +7,7 @@ use raftmq_store::IndexFiles;
 use super::consume_state::{CopySearch, places_of};
 use crate::queue::filter::Filter;
 use crate::replica::Replica;
-use crate::state::{FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCause};
+use crate::state::{Claims, FilterTexts, Jump, ReadingHistory, ReadingStep, RecordedStep, SkipCause};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassReason {
@@ -24,6 +24,14 @@ pub(crate) fn pass_reason_of(
     group: &str,
     message: &RecordView<'_>,
 ) -> Option<PassReason> {
+    if let Some(claim) = Claims::of(replica.state(), group).on(message, &mut 0)
+        && claim.owner() != Some(group)
+    {
+        // An ended lane may have consumed the message or given it up, and others may have got it before it was isolated.
+        let is_withheld = claim.isolation.lane != group
+            && claim.isolation.since <= message.physical_offset().cast_unsigned();
+        return is_withheld.then_some(PassReason::Filtered);
+    }
     let search = CopySearch { replica, index, group, message };
     let newest = search.newest()?;
     let copy = newest.as_ref().map(|slice| RecordView::parse(slice)).transpose().ok()?;

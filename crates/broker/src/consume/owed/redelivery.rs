@@ -15,7 +15,7 @@ use crate::produce::send::{FailedDelivery, origin_topic};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
 use crate::replica::Replica;
-use crate::state::{LaneSet, PopQueue};
+use crate::state::{Claims, LaneSet, PopQueue};
 
 /// One entry deals with at most this many messages.
 pub(crate) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
@@ -24,7 +24,7 @@ pub(crate) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
 pub(crate) enum Choice {
     /// The message stays owed where it is.
     Keep,
-    /// The message has expired.
+    /// The message has expired, or is owed to nobody.
     Drop,
     /// The message is copied into the retry queue with this name.
     Copy(String),
@@ -63,8 +63,8 @@ pub(crate) fn may_go_to_relative(
 }
 
 impl Redelivery {
-    /// Encodes copies for the consumer group `recipient`, as many as fit an entry. This may wait for the archive, so the caller
-    /// must hold no lock.
+    /// Encodes copies for the consumer group `recipient`, as many as fit an entry. `choose` is not asked about the messages that
+    /// an isolated lane keeps from the recipient. This may wait for the archive, so the caller must hold no lock.
     pub(crate) async fn prepare(
         retries: &Arc<Retries>,
         queue: &PopQueue,
@@ -79,11 +79,18 @@ impl Redelivery {
             let reader = QueueReader::new(replica, &queue.topic, queue.queue_id);
             let count =
                 retries.read_max(&queue, offsets.first().copied().unwrap_or(0), MESSAGES_PER_ENTRY_MAX);
+            let claims = Claims::of(replica.state(), &recipient);
+            let choose = |record: &RecordView<'_>| match claims.on(record, &mut 0) {
+                None => choose(retries, replica, record),
+                Some(claim) if claim.owner() == Some(&recipient) => choose(retries, replica, record),
+                Some(claim) if claim.owner() == Some(&queue.group) => Choice::Keep,
+                Some(_) => Choice::Drop,
+            };
             let mut result = Self::default();
             for offset in offsets.into_iter().take(count) {
                 let slice = reader.message_at(offset)?;
                 let record = slice.as_ref().and_then(|slice| RecordView::parse(slice).ok());
-                let choice = record.as_ref().map_or(Choice::Drop, |record| choose(retries, replica, record));
+                let choice = record.as_ref().map_or(Choice::Drop, choose);
                 let is_done = !matches!(choice, Choice::Keep);
                 if let (Choice::Copy(target), Some(record)) = (choice, &record)
                     && let Some(copy) =

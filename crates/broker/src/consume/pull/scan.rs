@@ -329,8 +329,11 @@ pub(crate) fn find(
     loop {
         let version = state.lanes.version();
         let QueueSearch { group, topic, filter, read_policy, .. } = *search;
-        let is_shared = !search.kind.is_retries() && !read_policy.ignores_lanes();
-        let owners = if is_shared { Owners::of(state, group, topic) } else { Owners::default() };
+        let mut owners =
+            if search.kind.is_retries() { Owners::default() } else { Owners::of(state, group, topic) };
+        if read_policy.ignores_lanes() {
+            owners = owners.only_claims();
+        }
         let classifier = MessageClassifier { state, group, filter, read_policy, owners: &owners };
         let found = find_in_queue(replica, search, classifier, reach);
         // The search may have met messages that are newer than the rules which it has used.
@@ -348,10 +351,10 @@ fn find_in_queue(
 ) -> Result<ScanResult, Obstacle> {
     let store = replica.store();
     let Some(queue) = store.queue(search.topic, search.queue_id) else {
-        // The base group keeps all messages of its light queues.
+        // The base group shares no messages of its light queues.
         let is_lane = classifier.owners.lane_set().is_some_and(|lane_set| lane_set.base != search.group);
         let search = QueueSearch { held_from: if is_lane { 0 } else { search.held_from }, ..*search };
-        let classifier = MessageClassifier { owners: Owners::unshared(), ..classifier };
+        let classifier = MessageClassifier { owners: &classifier.owners.only_claims(), ..classifier };
         return find_in_child(replica, &search, classifier, reach);
     };
     let pages = LogPages::new(store, reach.may_block());

@@ -17,7 +17,7 @@ fn fences(f: &Fixture) -> usize {
 }
 
 /// Ends a lane, and waits until its rule is forgotten.
-async fn forget(f: &Fixture, name: &str) {
+pub(super) async fn forget(f: &Fixture, name: &str) {
     change(f, name, &[(LANE_ENDED, "true")]).await.unwrap();
     f.wait_until(|f| !f.state.lanes.all().iter().any(|set| set.lanes().any(|lane| lane == name))).await;
 }
@@ -47,7 +47,7 @@ async fn adopt_after_test_lane(f: &Fixture) -> Vec<String> {
     Puller::from_first(f, "G", "adopter").await.pull("T", 1, 0).await.0
 }
 
-async fn broadcaster(f: &Fixture, group: &str) -> Client {
+pub(super) async fn broadcaster(f: &Fixture, group: &str) -> Client {
     let mut screen = f.client().await;
     let message_model = raftmq_remoting::body::MessageModel::Broadcasting;
     screen

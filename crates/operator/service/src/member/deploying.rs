@@ -17,6 +17,7 @@ pub(super) fn lane_of(group: &SubscriptionGroup) -> Option<Lane> {
         rule: lane.rule.to_owned(),
         idle_ms: lane.idle_time.map(|time| time.as_millis() as u64),
         has_ended: lane.has_ended,
+        is_isolated: lane.is_isolated,
         is_handing_back: false,
     })
 }

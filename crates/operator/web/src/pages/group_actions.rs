@@ -106,6 +106,7 @@ fn delivery_actions(visit: &Visit, group: &Group, topics: &[&str]) -> Html {
                 (input(tr!("ui-name"), "group").required())
                 (input(tr!("ui-rule"), "lane_rule").required().hint(rule_hint))
                 (pickers::duration(tr!("ui-lane-idle-time"), "lane_idle_time", tr!("ui-never")))
+                (input(tr!("ui-attributes"), "attributes").lines().hint(tr!("ui-hint-lane-attributes")))
             })),
             Some(lane) if lane.has_ended => {}
             Some(_) => {

@@ -1,0 +1,222 @@
+//! Tests that no message of an isolated lane reaches its base group or another lane.
+
+use raftmq_broker::consume::owed::PassReason;
+use raftmq_broker::consume::resets::OffsetTarget;
+use raftmq_broker::queue::reader::QueueReader;
+use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_ISOLATED, LANE_RULE};
+use raftmq_message::RecordView;
+
+use super::carrying::expire_all;
+use super::deployments::{Puller, change};
+use super::fences::{broadcaster, forget};
+use super::lanes::delete;
+use super::*;
+
+const TEST_RULE: &str = "TAGS = 'test'";
+
+async fn create_lane(f: &Fixture, name: &str) {
+    change(f, name, &[(LANE_BASE, "G"), (LANE_RULE, TEST_RULE), (LANE_ISOLATED, "true")]).await.unwrap();
+}
+
+/// Starts the base group G with a consumer and the isolated lane L, and stores "test" at offset 1 and "paid" at offset 2.
+async fn start() -> (Fixture, Client, Puller) {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    create_lane(&f, "L").await;
+    producer.store(&["test", "paid"]).await;
+    stable.commit("T", 3).await;
+    f.wait_until(|f| f.state.offsets.get("G", "T", 0) == Some(3) && f.state.offsets.has_begun("L", "T"))
+        .await;
+    (f, producer, stable)
+}
+
+async fn end_and_delete(f: &Fixture) {
+    forget(f, "L").await;
+    f.wait_until(|f| f.broker.context.broker.clients().consumer_ids("L").is_empty()).await;
+    delete(f, "L").await.unwrap();
+}
+
+async fn replay(f: &Fixture) -> Vec<String> {
+    let topic = f.state.topics.get("T").unwrap();
+    let resets = f.broker.context.broker.resets();
+    resets.reset_group_offsets("G", &topic, Some(0), OffsetTarget::Offset(1), true).await.unwrap();
+    Puller::push(f, "G", "stable", &[("T", "*")]).await.pull("T", 1, 0).await.0
+}
+
+async fn copy_offsets(f: &Fixture, source: &str, destination: &str) {
+    let broker = &f.broker.context.broker;
+    broker.copy_offsets(broker.check_offset_copy(source, destination).unwrap(), |_| true).await.unwrap();
+}
+
+/// Sends a message with the tag "test", which its producer has made this long from now.
+async fn send_test(producer: &mut Client, f: &Fixture, body: &'static str, born_in_ms: i64) {
+    let born_timestamp_ms = f.group.clock().now_ms() + born_in_ms;
+    let header =
+        SendHeader { properties: "TAGS\u{1}test\u{2}".into(), born_timestamp_ms, ..send_header("T") };
+    producer.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(body)).await;
+    producer.store(&[]).await;
+}
+
+async fn send_back(f: &Fixture, client: &mut Client, delay_level: &str) {
+    let position = f.group.store().queue("T", 0).unwrap().get(1).unwrap().physical_offset.to_string();
+    let fields = [("group", "L"), ("offset", &position), ("delayLevel", delay_level)];
+    client.call_ok(Command::request(request::CONSUMER_SEND_MSG_BACK, fields.into_iter().collect())).await;
+}
+
+fn stored_in(f: &Fixture, topic: &str) -> u64 {
+    f.broker.context.broker.queues().offset_bounds(topic, 0).1
+}
+
+fn isolations(f: &Fixture) -> usize {
+    f.broker.context.broker.table_usages().iter().find(|usage| usage.label == "isolations").unwrap().count
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn end_of_the_lane_hands_over_neither_its_backlog_nor_its_retries_nor_its_dead_letters() {
+    let (f, mut producer, _stable) = start().await;
+    let mut tester = Puller::push(&f, "L", "tester", &[("T", "*")]).await;
+    assert_eq!(tester.pull("T", 1, 0).await.0, ["test"]);
+    send_back(&f, &mut producer, "1").await;
+    send_back(&f, &mut producer, "-1").await;
+    f.wait_until(|f| stored_in(f, "%RETRY%L") == 1 && stored_in(f, "%DLQ%L") == 1).await;
+    drop(tester);
+    forget(&f, "L").await;
+    f.wait_until(|f| f.state.deferred.count_of("L") == 0).await;
+    delete(&f, "L").await.unwrap();
+    assert_eq!([stored_in(&f, "%RETRY%G"), stored_in(&f, "%DLQ%G"), f.state.deferred.count_of("G")], [0; 3]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn end_of_the_lane_hands_over_the_messages_of_a_rule_that_was_not_isolated() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    producer.store(&["test", "paid"]).await;
+    stable.commit("T", 3).await;
+    change(&f, "L", &[(LANE_RULE, TEST_RULE), (LANE_ISOLATED, "true")]).await.unwrap();
+    forget(&f, "L").await;
+    assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["paid"]);
+    assert_eq!((stored_in(&f, "%RETRY%G"), f.state.deferred.count_of("G")), (1, 0));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_kind_of_replay_brings_the_messages_of_a_deleted_lane() {
+    let (f, _, _stable) = start().await;
+    end_and_delete(&f).await;
+    assert_eq!(replay(&f).await, ["paid"]);
+    change(&f, "spare", &[]).await.unwrap();
+    copy_offsets(&f, "G", "spare").await;
+    copy_offsets(&f, "spare", "G").await;
+    assert_eq!(Puller::push(&f, "G", "stable", &[("T", "*")]).await.pull("T", 1, 0).await.0, ["paid"]);
+    let f = f.restart().await;
+    f.broker.context.broker.delete_offsets("G", &f.state.topics.get("T").unwrap()).await.unwrap();
+    assert_eq!(Puller::from_first(&f, "G", "adopter").await.pull("T", 0, 0).await.0, ["before", "paid"]);
+    delete(&f, "G").await.unwrap();
+    assert_eq!(bodies(&f.client().await.pop(pop_of(32)).await), ["before", "paid"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolation_lasts_beyond_the_end_and_covers_messages_that_were_on_their_way_at_the_deletion() {
+    let (f, mut producer, mut stable) = start().await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    send_test(&mut producer, &f, "after the end", 60_000).await;
+    end_and_delete(&f).await;
+    send_test(&mut producer, &f, "delayed", -60_000).await;
+    send_test(&mut producer, &f, "after the deletion", 60_000).await;
+    assert_eq!(stable.pull("T", 3, 0).await.0, ["after the deletion"]);
+    assert_eq!(isolations(&f), 1);
+    expire_all(&f).await;
+    f.wait_until(|f| isolations(f) == 0).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolated_lane_comes_before_a_canary_and_before_an_ended_one() {
+    let (f, mut producer, _stable) = start().await;
+    change(&f, "A", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    create_lane(&f, "M").await;
+    producer.store(&["test", "paid"]).await;
+    for (lane, expected) in [("A", "paid"), ("M", "test")] {
+        assert_eq!(Puller::push(&f, lane, lane, &[("T", "*")]).await.pull("T", 3, 0).await.0, [expected]);
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broadcasting_consumer_and_reader_of_a_light_queue_get_no_test_message() {
+    let (f, mut producer, _stable) = start().await;
+    let mut screen = broadcaster(&f, "G").await;
+    assert_eq!(message_bodies(&screen.call_ok(pull("T", 1, 0, "*")).await.body), [b"paid"]);
+    for tag in ["test", "paid"] {
+        producer.call_ok(send_with(&format!("TAGS={tag};INNER_MULTI_DISPATCH=%LMQ%lamp;"), tag)).await;
+    }
+    producer.store(&[]).await;
+    assert_eq!(message_bodies(&screen.call_ok(pull("%LMQ%lamp", 0, 0, "*")).await.body), [b"paid"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_the_base_group_takes_nothing_from_the_lane() {
+    let (f, mut producer, _stable) = start().await;
+    send_back(&f, &mut producer, "9").await;
+    change(&f, "renamed", &[]).await.unwrap();
+    copy_offsets(&f, "G", "renamed").await;
+    assert_eq!((f.state.offsets.get("renamed", "T", 0), stored_in(&f, "%RETRY%renamed")), (Some(3), 0));
+    copy_offsets(&f, "L", "renamed").await;
+    assert_eq!(stored_in(&f, "%RETRY%renamed"), 1);
+    copy_offsets(&f, "renamed", "G").await;
+    assert_eq!(stored_in(&f, "%RETRY%G"), 0);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_expression_stays_isolated_until_the_isolation_is_lifted() {
+    let (f, mut producer, mut stable) = start().await;
+    change(&f, "L", &[(LANE_RULE, "TAGS = 'trial'")]).await.unwrap();
+    send_test(&mut producer, &f, "later", 60_000).await;
+    producer.store(&["trial"]).await;
+    let mut tester = Puller::push(&f, "L", "tester", &[("T", "*")]).await;
+    assert_eq!(tester.pull("T", 1, 0).await.0, ["test", "trial"]);
+    stable.commit("T", 5).await;
+    forget(&f, "L").await;
+    assert_eq!(replay(&f).await, ["paid", "later"]);
+    change(&f, "L", &[(LANE_ISOLATED, "false")]).await.unwrap();
+    assert_eq!(isolations(&f), 0);
+    assert_eq!(replay(&f).await, ["test", "paid", "later", "trial"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn withheld_message_is_not_reported_as_consumed() {
+    let (f, mut producer) = start_with(&["test"]).await;
+    create_lane(&f, "L").await;
+    producer.store(&["test"]).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    let reason = |group, offset| {
+        let slice = QueueReader::new(&f.broker.context.replica, "T", 0).message_at(offset).unwrap().unwrap();
+        f.broker.context.broker.pass_reason_of(group, &RecordView::parse(&slice).unwrap())
+    };
+    assert_eq!(
+        [reason("G", 0), reason("G", 1), reason("L", 1)],
+        [PassReason::Unknown, PassReason::Filtered, PassReason::Unknown]
+    );
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_lane_with_an_expression_can_be_isolated() {
+    let (f, _, _stable) = start().await;
+    for (group, attributes, reason) in [
+        ("G", &[(LANE_ISOLATED, "true")][..], "is not a lane"),
+        ("L", &[(LANE_RULE, "5%")], "cannot be isolated with a percentage"),
+        ("M", &[(LANE_BASE, "G"), (LANE_RULE, "5%"), (LANE_ISOLATED, "true")], "with a percentage"),
+    ] {
+        let refusal = change(&f, group, attributes).await.unwrap_err();
+        assert!(refusal.contains(reason), "{refusal}");
+    }
+    f.stop().await;
+}
