@@ -78,6 +78,32 @@ fn restored_broker_group_gets_a_later_resize_and_ends_a_deleted_lane() {
 }
 
 #[test]
+fn returning_broker_group_learns_from_the_deletion_of_a_lane_that_it_was_isolated() {
+    let mut cluster = with_older_backup();
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-b");
+    cluster.succeed(1, "group create ledger");
+    cluster.succeed(1, "group create trial --lane-of ledger --lane-rule env>0");
+    cluster.succeed(1, "send Sales fake --property env=1");
+    cluster.succeed(1, "send Sales real");
+    cluster.kill(4);
+    cluster.run(1, "group change trial --attribute lane.isolated=true");
+    cluster.run(1, "group change trial --end-lane --yes");
+    wait_until("the deletion", || {
+        cluster.run(1, "group delete trial --yes");
+        !cluster.succeed(1, "group list").contains("trial")
+    });
+    cluster.start(&[4]);
+    let lane =
+        || serde_json::from_str::<Value>(&cluster.run(4, "group show trial --json").1).unwrap_or_default();
+    wait_until("the end of the isolated lane", || {
+        let lane = &lane()["lane"];
+        lane["has_ended"] == true && lane["is_isolated"] == true
+    });
+    let received = cluster.succeed(1, "receive Sales --group ledger");
+    assert!(received.contains("real") && !received.contains("fake"), "{received}");
+}
+
+#[test]
 fn returning_broker_group_expires_nothing_before_it_knows_the_present_retention() {
     let mut cluster = with_older_backup();
     cluster.succeed(1, "topic create Short --queues 1 --attribute retention.ms=1000");

@@ -81,6 +81,7 @@ impl<C: Connection> Broker<C> {
         };
         let mut lanes: BTreeSet<_> = state.deferred.groups().into_iter().filter(is_lane_of_base).collect();
         lanes.extend(lane_set.iter().flat_map(|lane_set| lane_set.lanes()).map(str::to_owned));
+        lanes.retain(|lane| !state.is_wholly_isolated(lane));
         if lanes.is_empty() {
             return lag;
         }
@@ -126,10 +127,7 @@ impl<C: Connection> Broker<C> {
         if let Some(name) = addressee(message) {
             return lane_set.members().find(|member| *member == name).map(str::to_owned);
         }
-        // An isolated lane also claims the messages from before its start, although it does not read them.
-        let has_begun =
-            |owner: &&str| lane_set.start_of(owner) <= Some(message.physical_offset().cast_unsigned());
-        let owner = owners.owner_of(group, message, &mut 0).filter(has_begun)?;
+        let owner = owners.owner_of(group, message, &mut 0)?;
         // The owner's state tells of its copies too, but not of one that it has passed on.
         let is_passed = self.consume_state_of(owner, message) == Some(ConsumeState::Passed)
             || self.replica.state().groups.get(owner).is_some_and(|lane| lane.is_ended_lane());

@@ -26,6 +26,7 @@ use crate::consume::rewinds::{Rewinds, load_barriers};
 use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
+use crate::metadata::copy_isolations;
 use crate::produce::send::{FailedDelivery, MessageCopy};
 use crate::queue::queues::{QueueLookup, read_all};
 use crate::queue::reader::QueueReader;
@@ -459,7 +460,7 @@ impl OffsetResetter {
 
     /// Copies the offsets of `source` to `destination`, for the topics that `is_selected` accepts. The destination also gets the
     /// deferred messages and the retries, because the offsets are beyond these unconsumed messages. A base group stands for its
-    /// lane set on both sides, so the copy has the lowest offset of the members that are not isolated.
+    /// lane set on both sides, so the copy has the lowest offset of the members that hold its messages.
     pub(crate) async fn copy_offsets(
         &self,
         source: &str,
@@ -479,9 +480,8 @@ impl OffsetResetter {
         commits.retain(|start| state.offsets.get(source, &start.topic, start.queue_id).is_none());
         commits.extend(state.offsets.of_group(source).into_iter().filter(|commit| is_copied(&commit.topic)));
         let lane_set = state.lanes.lane_set_of(source).filter(|lane_set| lane_set.base == source);
-        let is_shared = |lane: &str| !state.groups.is_isolated_lane(lane);
         let mut shared: Vec<_> = lane_set.iter().flat_map(|lane_set| lane_set.lanes()).collect();
-        shared.retain(|lane| is_shared(lane));
+        shared.retain(|lane| !state.is_wholly_isolated(lane));
         let mut resets = Vec::new();
         for OffsetCommit { topic, queue_id, mut offset, .. } in commits {
             for lane in &shared {
@@ -492,8 +492,8 @@ impl OffsetResetter {
             resets.push(OffsetCommit { group: destination.to_owned(), topic, queue_id, offset });
         }
         self.replica.wait_until_visible().await;
-        let mut holders: BTreeSet<_> =
-            self.owing_lanes(source).into_iter().filter(|lane| is_shared(lane)).collect();
+        let mut holders: BTreeSet<_> = self.owing_lanes(source).into_iter().collect();
+        holders.retain(|lane| !state.is_wholly_isolated(lane));
         holders.extend(shared.into_iter().map(str::to_owned));
         holders.insert(source.to_owned());
         let mut deferred: Vec<_> = holders.iter().flat_map(|group| state.deferred.of_group(group)).collect();
@@ -517,6 +517,9 @@ impl OffsetResetter {
         drop(lock);
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
+        if source != destination {
+            Box::pin(copy_isolations(&self.replica, &leadership, source, destination)).await?;
+        }
         // A repetition after a failure has to know that the destination has not chosen its offsets. The resets count as such a
         // choice, so the guesses are written again after them.
         write_bypasses(&leadership, &guesses).await?;

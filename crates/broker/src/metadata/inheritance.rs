@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::add_entry;
+use super::isolation::inherit_isolation;
 use crate::error::{Error, LimitReached};
-use crate::state::{ConfigOverride, RequestMode, State, SubscriptionGroup, Topic};
+use crate::queue::retry_names::is_retry_queue;
+use crate::state::{ConfigOverride, Isolation, RequestMode, State, SubscriptionGroup, Topic};
 
 /// These settings describe the condition of one broker group: that it is drained, or that it was restored.
 pub const OWN_SETTINGS: [&str; 2] = ["brokerPermission", "expiryPaused"];
@@ -20,6 +22,7 @@ pub enum Definition {
     Group(SubscriptionGroup),
     RequestMode(RequestMode),
     Topic(Topic),
+    Isolation(Isolation),
 }
 
 impl Definition {
@@ -49,16 +52,28 @@ impl ConsumerGroupRegistry {
             Definition::Setting(setting) => {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
+            Definition::Group(group) if group.lane().is_some() && may_become_lane(state, &group.name) => {
+                self.put_group(group).await
+            }
             Definition::Group(group) if state.groups.has(&group.name) => Ok(()),
-            Definition::Group(group) if group.lane().is_some() => self.put_group(group).await,
             Definition::Group(group) => {
                 add_entry(replica, &state.groups, Purpose::Ordinary, group, max, LimitReached::Groups).await
             }
             Definition::Topic(topic) => self.topics.add_topic_if_missing(Purpose::Ordinary, topic).await,
+            Definition::Isolation(isolation) => Box::pin(inherit_isolation(replica, isolation)).await,
             Definition::RequestMode(mode) => {
                 let modes = &state.request_modes;
                 add_entry(replica, modes, Purpose::Ordinary, mode, max, LimitReached::RequestModes).await
             }
         }
     }
+}
+
+/// Returns true if a consumer group is missing, or if early consumers of a lane may have created it and it has read no topic yet.
+fn may_become_lane(state: &State, name: &str) -> bool {
+    state.groups.get(name).is_none_or(|known| {
+        *known == SubscriptionGroup::new(name)
+            && state.lanes.lane_set_of(name).is_none()
+            && state.offsets.of_group(name).iter().all(|commit| is_retry_queue(&commit.topic))
+    })
 }

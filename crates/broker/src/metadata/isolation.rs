@@ -1,13 +1,17 @@
-//! Keeps the table of [isolations](Isolation) in step with the settings of lanes.
+//! Keeps the table of [isolations](Isolation) in step with the settings of lanes, and with the places to which their messages go.
 
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
 use raftmq_raft::{Change, Purpose};
 
+use super::inheritance::Definition;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::ISOLATIONS_MAX;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
-use crate::state::{Isolation, IsolationEnd, Isolations, Named, NamedCommand, SubscriptionGroup};
+use crate::state::{Isolation, IsolationEnd, Isolations, Named, NamedCommand, State, SubscriptionGroup};
 
 /// Returns the change, if any, that has to be stored together with a lane's new settings.
 pub(super) async fn isolation_change(
@@ -16,12 +20,12 @@ pub(super) async fn isolation_change(
     name: &str,
     lane: Lane<'_>,
 ) -> Result<Option<Change>, Error> {
-    let isolations = &replica.state().isolations;
-    let present = isolations.present_of(lane.base, name);
+    let state = replica.state();
+    let present = state.isolations.present_of(lane.base, name);
     if !lane.is_isolated {
         let Some(present) = present else { return Ok(None) };
         // The present isolation goes last, so that a repetition finishes the work.
-        for earlier in isolations.earlier_of(lane.base, name) {
+        for earlier in state.isolations.earlier_of(lane.base, name) {
             remove_isolation(leadership, &earlier).await?;
         }
         return Ok(Some(Change::new::<Isolations>(&removal(&present))?));
@@ -30,41 +34,96 @@ pub(super) async fn isolation_change(
         return Ok(None);
     }
     replica.require_feature_level(Isolation::FEATURE_LEVEL, "an isolated lane").await?;
-    if isolations.count() >= ISOLATIONS_MAX {
-        return Err(Error::ChangeRejected(format!(
-            "cannot isolate the lane {name}, because the broker group keeps {ISOLATIONS_MAX} expressions of isolated \
-             lanes, which is the limit: delete ended lanes, and wait until their messages expire"
-        )));
-    }
-    let now = now(replica).await;
-    let new = Isolation::new(lane.base, name, lane.rule, now.physical_offset);
-    let entries = present.map(|present| present.until(now)).into_iter().chain([new]);
+    check_room(state)?;
+    let lane_set = state.lanes.lane_set_of(name);
+    // A lane that is isolated later keeps the messages that its expression has selected already.
+    let rule_start = lane_set.as_ref().and_then(|lane_set| lane_set.start_of_last_rule(name, lane.rule));
+    let is_whole = match (&present, lane_set) {
+        (Some(present), _) => present.is_whole,
+        (None, Some(lane_set)) => lane_set.start_of(name) == rule_start,
+        (None, None) => !state.groups.has(name),
+    };
+    let new = Isolation::new(lane.base, name, lane.rule, rule_start.unwrap_or(Isolation::HERE), is_whole);
+    let entries = present.map(|present| present.until(lane.base, now(replica))).into_iter().chain([new]);
     Ok(Change::from_commands::<Isolations>(entries.map(NamedCommand::Put))?)
 }
 
 /// Returns the change, if any, that has to be stored together with the deletion of a consumer group.
-pub(crate) async fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<Option<Change>, Error> {
+pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<Option<Change>, Error> {
     let state = replica.state();
     let present = |group: &SubscriptionGroup| state.isolations.present_of(group.lane()?.base, name);
     let Some(present) = state.groups.get(name).as_deref().and_then(present) else { return Ok(None) };
-    let commands = [NamedCommand::Put(present.until(now(replica).await)), removal(&present)];
+    let commands = [NamedCommand::Put(present.until(&present.base, now(replica))), removal(&present)];
     Ok(Change::from_commands::<Isolations>(commands)?)
 }
 
+/// Keeps the messages that `source` has not got so far because of its isolated lanes from `destination` too.
+pub(crate) async fn copy_isolations(
+    replica: &Replica,
+    leadership: &Leadership,
+    source: &str,
+    destination: &str,
+) -> Result<(), Error> {
+    for isolation in replica.state().isolations.of_base(source) {
+        let end = isolation.end.unwrap_or_else(|| now(replica));
+        put_isolation(replica.state(), leadership, isolation.until(destination, end)).await?;
+    }
+    Ok(())
+}
+
+impl Definition {
+    /// Returns the isolations that have to go with these pending messages to another broker group. Each message comes with its
+    /// due time. Those of existing lanes are left out, because every broker group has them.
+    pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)]) -> Vec<Self> {
+        state.isolations.ended_for(messages).into_iter().map(Self::Isolation).collect()
+    }
+}
+
+/// Adds the isolation of another broker group, or prolongs it for later messages.
+pub(super) async fn inherit_isolation(replica: &Arc<Replica>, isolation: Isolation) -> Result<(), Error> {
+    replica.require_feature_level(Isolation::FEATURE_LEVEL, "an isolated lane").await?;
+    let visible_ms = |isolation: &Isolation| isolation.end?.visible_ms;
+    let since = match replica.state().isolations.get(isolation.name()) {
+        Some(known) if visible_ms(&known) >= visible_ms(&isolation) => return Ok(()),
+        Some(known) => known.since,
+        None => Isolation::HERE,
+    };
+    put_isolation(replica.state(), &Leadership::current(replica)?, isolation.moved_to(since)).await
+}
+
+pub(crate) async fn put_isolation(
+    state: &State,
+    leadership: &Leadership,
+    isolation: Isolation,
+) -> Result<(), Error> {
+    if !state.isolations.has(isolation.name()) {
+        check_room(state)?;
+    }
+    write(leadership, &NamedCommand::Put(isolation)).await
+}
+
 pub(crate) async fn remove_isolation(leadership: &Leadership, isolation: &Isolation) -> Result<(), Error> {
-    let entry = Entry::command::<Isolations>(Purpose::FreeingSpace, &removal(isolation))?;
-    leadership.write(entry).in_time().await.map(drop)
+    write(leadership, &removal(isolation)).await
+}
+
+async fn write(leadership: &Leadership, command: &NamedCommand<Isolation>) -> Result<(), Error> {
+    leadership.write(Entry::command::<Isolations>(Purpose::FreeingSpace, command)?).in_time().await.map(drop)
 }
 
 fn removal(isolation: &Isolation) -> NamedCommand<Isolation> {
     NamedCommand::Delete { name: isolation.name().to_owned() }
 }
 
-/// Returns a moment after all messages that have been acknowledged.
-async fn now(replica: &Replica) -> IsolationEnd {
-    replica.wait_until_visible().await;
-    IsolationEnd {
-        physical_offset: replica.store().dispatched_physical_offset(),
-        time_ms: replica.group().clock().now_ms(),
+fn check_room(state: &State) -> Result<(), Error> {
+    match state.isolations.count() < ISOLATIONS_MAX {
+        true => Ok(()),
+        false => Err(Error::ChangeRejected(format!(
+            "the broker group keeps {ISOLATIONS_MAX} expressions of isolated lanes, which is the limit: delete ended \
+             lanes, and wait until their messages expire"
+        ))),
     }
+}
+
+fn now(replica: &Replica) -> IsolationEnd {
+    IsolationEnd::here(replica.group().clock().now_ms())
 }

@@ -262,7 +262,7 @@ impl Deletions {
         kept: Option<Vec<OffsetCommit>>,
     ) -> Result<(), Error> {
         remove_fences(leadership, self.replica.state().fences.of_base(name)).await?;
-        let isolation = Box::pin(isolation_after_deletion(&self.replica, name)).await?;
+        let isolation = isolation_after_deletion(&self.replica, name)?;
         let mut change =
             Change::append::<Groups>(isolation, &GroupCommand::Delete { name: name.to_owned() })?;
         if let Some(kept) = kept {

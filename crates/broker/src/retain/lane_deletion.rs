@@ -31,8 +31,11 @@ pub(crate) async fn check_deletion<C: Connection>(
     };
     let base = lane.base;
     if !lane.has_ended {
-        let effect = match lane.is_isolated {
+        let effect = match state.is_wholly_isolated(name) {
             true => "which gives up its unconsumed messages".to_owned(),
+            false if lane.is_isolated => {
+                format!("so that {base} gets the messages of the lane's earlier rules")
+            }
             false => format!(
                 "so that {base} gets the lane's messages. If it must not get them, set the lane's attribute \
                  {LANE_ISOLATED}=true before that"
@@ -60,13 +63,7 @@ pub(crate) async fn check_deletion<C: Connection>(
         let has_dead_letters = dead_letters.iter().any(|queue| !retries.unread(queue).is_empty());
         Ok(has_dead_letters || lags.any(|lag| lag > 0) || retries.count_waiting(&lane_name, None)? > 0)
     };
-    if state.groups.has(base) && retries.read(has_retries).await? {
-        if lane.is_isolated {
-            return Err(Error::ChangeRejected(format!(
-                "cannot delete the lane {name} yet, because the broker is still giving up its messages. That needs a \
-                 running push or simple consumer of {base}, and waits until the lane's retries are due"
-            )));
-        }
+    if state.groups.has(base) && !state.is_wholly_isolated(name) && retries.read(has_retries).await? {
         if parts.clients.is_broadcasting(base) {
             return Err(Error::ChangeRejected(format!(
                 "cannot delete the lane {name}, because {base} has only broadcasting consumers, which cannot take \
@@ -105,9 +102,7 @@ fn remedy<C: Connection>(
     };
     let alternative = if member == lane_set.base {
         String::new()
-    } else if lane_set.sharers().any(|sharer| sharer == member)
-        || parts.replica.state().groups.is_isolated_lane(member)
-    {
+    } else if lane_set.sharers().any(|sharer| sharer == member) {
         format!(", or end {} too", if broadcasts { "that lane" } else { "it" })
     } else {
         // Ending this lane would hand the messages of a test to production.

@@ -89,8 +89,9 @@ impl Groups {
         self.get(name).is_some_and(|group| group.lane().is_some())
     }
 
-    pub(crate) fn is_isolated_lane(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|group| group.lane().is_some_and(|lane| lane.is_isolated))
+    /// Returns the base group of a lane, and the name itself for any other consumer group.
+    pub(crate) fn base_of(&self, name: &str) -> String {
+        self.get(name).as_deref().and_then(SubscriptionGroup::lane).map_or(name, |lane| lane.base).to_owned()
     }
 
     /// Returns all lanes of a base group, even those that its lane set has forgotten.

@@ -447,7 +447,8 @@ fn changes() -> Vec<(&'static str, Change)> {
         (
             "isolation put",
             change::<Isolations>(NamedCommand::Put(
-                sample_isolation().until(IsolationEnd { physical_offset: 9, time_ms: 7 }),
+                sample_isolation()
+                    .until("g", IsolationEnd { physical_offset: 9, time_ms: 7, visible_ms: Some(8) }),
             )),
         ),
         (
@@ -648,7 +649,7 @@ fn sample_fence(heir: Heir) -> Fence {
 }
 
 fn sample_isolation() -> Isolation {
-    Isolation::new("g", "l", "a = 1", 4)
+    Isolation::new("g", "l", "a = 1", 4, true)
 }
 
 fn pop_queue() -> PopQueue {

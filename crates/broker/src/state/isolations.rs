@@ -1,5 +1,5 @@
 //! The table of isolations. An *isolation* is the expression of an isolated lane, such as that of a test environment. No other
-//! member of the lane set gets a message that it matches, whenever that message was stored and whatever has become of the lane.
+//! member of the lane set gets a message that it has selected, whatever becomes of the lane.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,28 +11,46 @@ use super::lane_rule::LaneRule;
 use super::lanes::LaneSet;
 use super::named::{Named, NamedTable};
 
+/// An ended isolation waits this much longer than for the last timer, which covers delay levels and open transactions.
+const PENDING_MS_MAX: i64 = 4 * 24 * 3_600_000;
+
 /// The moment at which a lane was deleted or got another expression.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct IsolationEnd {
     pub(crate) physical_offset: u64,
     pub(crate) time_ms: i64,
+    /// By this time, all messages from before the end have become visible. The deploy task finds it out.
+    pub(crate) visible_ms: Option<i64>,
 }
 
 impl IsolationEnd {
+    /// Returns an end at the command that stores it.
+    pub(crate) fn here(time_ms: i64) -> Self {
+        Self { physical_offset: Isolation::HERE, time_ms, visible_ms: None }
+    }
+
     /// A delayed or transactional message is stored again when it becomes visible, so its producer's time counts too.
     fn is_after(self, record: &RecordView<'_>) -> bool {
         record.physical_offset().cast_unsigned() < self.physical_offset
             || record.born_timestamp_ms() < self.time_ms
     }
+
+    /// Returns this end for messages of which the last is due at a certain time.
+    pub(crate) fn with_last_due(self, due_ms: i64) -> Self {
+        Self { visible_ms: Some(due_ms.max(self.time_ms).saturating_add(PENDING_MS_MAX)), ..self }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Isolation {
+pub struct Isolation {
     name: String,
+    pub(crate) base: String,
     pub(crate) lane: String,
     pub(crate) text: String,
-    /// Other members may have consumed the messages before this physical offset.
+    /// The physical offset from which the expression selects messages.
     pub(crate) since: u64,
+    /// True if the lane has never had a rule that was not isolated, so that it holds nothing which its base group is owed.
+    pub(crate) is_whole: bool,
     /// Set if the isolation applies only to earlier messages.
     pub(crate) end: Option<IsolationEnd>,
     #[serde(skip)]
@@ -45,27 +63,39 @@ fn name_of(base: &str, lane: &str) -> String {
 }
 
 impl Isolation {
-    pub(crate) fn new(base: &str, lane: &str, text: &str, since: u64) -> Self {
+    /// Stands for the physical offset of the command that stores an isolation.
+    pub(crate) const HERE: u64 = u64::MAX;
+
+    pub(crate) fn new(base: &str, lane: &str, text: &str, since: u64, is_whole: bool) -> Self {
         Self {
             name: name_of(base, lane),
+            base: base.to_owned(),
             lane: lane.to_owned(),
             text: text.to_owned(),
             since,
+            is_whole,
             end: None,
             rule: OnceLock::new(),
         }
     }
 
-    /// Returns what remains of this isolation after an end.
-    pub(crate) fn until(&self, end: IsolationEnd) -> Self {
-        let name = format!("{}{} {}", self.name, end.physical_offset, end.time_ms);
-        Self { name, end: Some(end), ..self.clone() }
+    /// Returns an isolation with this expression, which keeps the messages before an end from a base group.
+    pub(crate) fn until(&self, base: &str, end: IsolationEnd) -> Self {
+        let name = format!("{}{} {}", name_of(base, &self.lane), self.since, end.time_ms);
+        Self { name, base: base.to_owned(), end: Some(end), ..self.clone() }
     }
 
-    fn matches(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
+    /// Returns this ended isolation for a broker group that takes over a message, and whose log has reached `since`. Only the
+    /// producer's time tells there whether a message is from before the end.
+    pub(crate) fn moved_to(&self, since: u64) -> Self {
+        Self { since, end: self.end.map(|end| IsolationEnd { physical_offset: 0, ..end }), ..self.clone() }
+    }
+
+    fn selects(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
         let rule = || self.rule.get_or_init(|| LaneRule::parse(&self.text).ok()).as_ref();
         *work += 1;
-        self.end.is_none_or(|end| end.is_after(record))
+        self.since <= record.physical_offset().cast_unsigned()
+            && self.end.is_none_or(|end| end.is_after(record))
             && rule().is_some_and(|rule| rule.matches(&self.lane, record, work))
     }
 }
@@ -78,11 +108,24 @@ impl Named for Isolation {
     fn name(&self) -> &str {
         &self.name
     }
+
+    fn place_at(&mut self, physical_offset: u64) {
+        let offsets = self.end.iter_mut().map(|end| &mut end.physical_offset).chain([&mut self.since]);
+        offsets.filter(|offset| **offset == Self::HERE).for_each(|offset| *offset = physical_offset);
+    }
 }
 
 pub(crate) type Isolations = NamedTable<Isolation>;
 
 impl Isolations {
+    pub(crate) fn of_base(&self, base: &str) -> Vec<Arc<Isolation>> {
+        // Every search asks, and the table is usually empty.
+        if self.version() == 0 || self.count() == 0 {
+            return Vec::new();
+        }
+        self.with_prefix(&format!("{base} "))
+    }
+
     pub(crate) fn present_of(&self, base: &str, lane: &str) -> Option<Arc<Isolation>> {
         self.get(&name_of(base, lane))
     }
@@ -96,17 +139,29 @@ impl Isolations {
 
     /// Returns the claims on the messages of a base group, whose lane set this is.
     pub(super) fn claims(&self, base: &str, lane_set: Option<&LaneSet>) -> Claims {
-        // Every search asks, and the table is usually empty.
-        if self.version() == 0 || self.count() == 0 {
-            return Claims::NONE;
-        }
-        let claim = |isolation: Arc<Isolation>| Claim {
-            is_running: lane_set.is_some_and(|lane_set| lane_set.is_running(&isolation.lane)),
-            isolation,
+        let claim = |isolation: Arc<Isolation>| {
+            let lane = &isolation.lane;
+            // A canary can have taken the name of a deleted lane.
+            let is_isolated = || isolation.end.is_none() || self.has(&name_of(base, lane));
+            let is_running = lane_set.is_some_and(|lane_set| lane_set.is_running(lane)) && is_isolated();
+            Claim { isolation, is_running }
         };
-        let mut claims: Vec<_> = self.with_prefix(&format!("{base} ")).into_iter().map(claim).collect();
-        claims.sort_by_key(|claim| !claim.is_running);
+        let mut claims: Vec<_> = self.of_base(base).into_iter().map(claim).collect();
+        claims.sort_by_key(|claim| (!claim.is_running, claim.isolation.since));
         Claims(claims)
+    }
+
+    /// Returns the ended isolations that select any of these pending messages, each fit for the last of their due times.
+    pub(crate) fn ended_for(&self, messages: &[(RecordView<'_>, i64)]) -> Vec<Isolation> {
+        let fit = |isolation: Arc<Isolation>| {
+            let end = isolation.end?;
+            // A message from before the lane is selected too, because it becomes visible later.
+            let anywhere = isolation.moved_to(0);
+            let selected = messages.iter().filter(|(record, _)| anywhere.selects(record, &mut 0));
+            let last_due_ms = selected.map(|(_, due_ms)| *due_ms).max()?;
+            Some(isolation.until(&isolation.base, end.with_last_due(last_due_ms)))
+        };
+        self.all().into_iter().filter_map(fit).collect()
     }
 }
 
@@ -125,12 +180,12 @@ impl Claim {
 }
 
 /// The claims in one lane set, in the order in which they are tried. Those of running lanes come first, so that a new test
-/// environment can have the expression of an ended one.
+/// environment can have the expression of an ended one. Among them, the oldest comes first.
 #[derive(Clone, Default)]
 pub(crate) struct Claims(Vec<Claim>);
 
 impl Claims {
-    pub(super) const NONE: Self = Self(Vec::new());
+    pub(crate) const NONE: Self = Self(Vec::new());
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -138,6 +193,6 @@ impl Claims {
 
     /// Returns the claim on a message, if it has one. Adds the estimated CPU cost to `work`.
     pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<&Claim> {
-        self.0.iter().find(|claim| claim.isolation.matches(record, work))
+        self.0.iter().find(|claim| claim.isolation.selects(record, work))
     }
 }

@@ -78,6 +78,12 @@ impl LaneSet {
         Some(self.lanes.get(lane)?.first()?.from)
     }
 
+    /// Returns the physical offset from which a lane has had its last rule, if that rule has this text.
+    pub(crate) fn start_of_last_rule(&self, lane: &str, text: &str) -> Option<u64> {
+        let last = self.lanes.get(lane)?.iter().rfind(|epoch| epoch.text.is_some())?;
+        (last.text.as_deref() == Some(text)).then_some(last.from)
+    }
+
     /// Returns the physical offset at which a lane has ended.
     pub(crate) fn end_of(&self, lane: &str) -> Option<u64> {
         end_of(self.lanes.get(lane)?)

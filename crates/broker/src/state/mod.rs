@@ -157,7 +157,8 @@ pub use group_queue::PopQueue;
 pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use handover::{Handover, HandoverCommand};
-pub(crate) use isolations::{Claims, Isolation, IsolationEnd, Isolations};
+pub use isolations::Isolation;
+pub(crate) use isolations::{Claims, IsolationEnd, Isolations};
 pub use journal::{Journal, JournalCommand, JournalEntry};
 pub use kv::{KvCommand, KvConfigTable};
 pub(crate) use lane_rule::LaneRule;
@@ -347,6 +348,12 @@ impl State {
         } else {
             stored
         })
+    }
+
+    /// Returns true for a lane that has been isolated from its start, and so holds no message that its base group is owed.
+    pub fn is_wholly_isolated(&self, lane: &str) -> bool {
+        let present = |group: &SubscriptionGroup| self.isolations.present_of(group.lane()?.base, lane);
+        self.groups.get(lane).as_deref().and_then(present).is_some_and(|present| present.is_whole)
     }
 
     /// Returns the number of entries in [`RecentDeletions`].

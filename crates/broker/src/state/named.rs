@@ -29,6 +29,9 @@ pub trait Named: Clone + Debug + Serialize + DeserializeOwned + Send + Sync + 's
 
     /// Returns the entry's name.
     fn name(&self) -> &str;
+
+    /// Completes an entry that needs the physical offset of the command which puts it into the table.
+    fn place_at(&mut self, _physical_offset: u64) {}
 }
 
 /// A command that changes a table of named entries.
@@ -251,6 +254,13 @@ impl<T: Named> Table for NamedTable<T> {
             NamedCommand::Delete { name } => self.remove(&name),
         }
         Ok(AddOutcome::Done)
+    }
+
+    fn apply_at(&self, mut command: NamedCommand<T>, physical_offset: u64) -> Result<AddOutcome, StoreError> {
+        if let NamedCommand::Put(value) | NamedCommand::Add { value, .. } = &mut command {
+            value.place_at(physical_offset);
+        }
+        self.apply(command)
     }
 
     fn has_image(&self) -> bool {

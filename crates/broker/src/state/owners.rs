@@ -21,9 +21,8 @@ pub(crate) struct Owners {
 impl Claims {
     /// Returns the claims of the isolated lanes in a consumer group's lane set, including those that the lane set has forgotten.
     pub(crate) fn of(state: &State, group: &str) -> Self {
-        let settings = state.groups.get(group);
-        let base = settings.as_ref().and_then(|own| own.lane()).map_or(group, |lane| lane.base);
-        state.isolations.claims(base, state.lanes.lane_set_of(base).as_deref())
+        let base = state.groups.base_of(group);
+        state.isolations.claims(&base, state.lanes.lane_set_of(&base).as_deref())
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftmq_api::{ChangeGroup, ChangeTopic, CreateGroup, Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
+use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
 use raftmq_broker::state::{Record, RecordCommand, Scope, Subject, SubjectKind};
 use raftmq_message::topic::is_dead_letter_queue;
 use serde_json::Value;
@@ -13,7 +14,9 @@ use tokio::time::Instant;
 
 use super::retention::{attribute_keeps_less, may_keep_less, sets_longer_retention};
 use crate::member::Member;
-use crate::records::definitions::{CREATION, DRAIN_PREFIX, FURTHER_CREATION, request_for, value_of};
+use crate::records::definitions::{
+    CREATION, DRAIN_PREFIX, Deletion, FURTHER_CREATION, request_for, value_of,
+};
 use crate::records::{Reach, View, is_of_users, unavailable};
 
 /// A broker group that is far behind lets an operator's change have its turn after this time.
@@ -257,7 +260,7 @@ async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
     if !is_deletion(record) {
         return Ok(false);
     }
-    let deleted_ms = value_of(record).as_i64().unwrap_or(0);
+    let deleted_ms = Deletion::of(record).time_ms();
     if member.state().groups.get(&record.subject.name).is_some_and(|group| group.lane().is_some())
         && later_lane(member, record).is_some()
     {
@@ -273,7 +276,7 @@ fn running_lane_base(member: &Member, subject: &Subject) -> Option<String> {
     group.lane().filter(|lane| !lane.has_ended).map(|lane| lane.base.to_owned())
 }
 
-/// The deletion of a lane has replaced the record of its end, which is due even if the lane's data is spared. An ended lane
+/// The deletion of a lane has replaced the records of its isolation and its end, which are due even if the lane's data is spared. An ended lane
 /// cannot start again, so one that was created anew since goes on instead.
 async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Problem> {
     let base = running_lane_base(member, &record.subject).filter(|_| is_deletion(record));
@@ -283,9 +286,14 @@ async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Proble
     {
         return Ok(());
     }
-    let end = ChangeGroup { group: record.subject.name.clone(), end_lane: true, ..ChangeGroup::default() };
-    // After any other refusal, the deletion reports the running lane.
-    member.act(end.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)
+    let change = || ChangeGroup { group: record.subject.name.clone(), ..ChangeGroup::default() };
+    let isolation = matches!(Deletion::of(record), Deletion::OfIsolatedLane { .. })
+        .then(|| ChangeGroup { attributes: vec![format!("{LANE_ISOLATED}=true")], ..change() });
+    for change in isolation.into_iter().chain([ChangeGroup { end_lane: true, ..change() }]) {
+        // After any other refusal, the deletion reports the running lane.
+        member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
+    }
+    Ok(())
 }
 
 fn is_overridden(member: &Member, record: &Record) -> bool {

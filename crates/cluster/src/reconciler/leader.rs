@@ -358,7 +358,9 @@ impl Reconciler<'_> {
         let names = brokers_of(&peers);
         let (result, mut records) = match Values::of_any(&request, recorder.now_ms(), &*brokers.node.settings)
         {
-            Some(values) => self.record_values(request, values, &names).await?,
+            Some(values) => {
+                self.record_values(request, values.with_isolation(member.state()), &names).await?
+            }
             None => self.record_users(request, &names).await,
         };
         if result.as_ref().is_err_and(is_temporary) {

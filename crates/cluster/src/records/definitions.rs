@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use raftmq_api::{DeleteGroup, DeleteTopic, Request};
-use raftmq_broker::state::{Record, Scope, Subject, SubjectKind};
+use raftmq_broker::state::{Record, Scope, State, Subject, SubjectKind};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::node::SettingCatalog;
@@ -15,6 +16,28 @@ pub(crate) const FURTHER_CREATION: &str = "further creation";
 const MODE_PREFIX: &str = "mode/";
 pub(crate) const DRAIN_PREFIX: &str = "drain/";
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";
+
+/// The value of a deletion.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Deletion {
+    At(i64),
+    /// A deletion replaces all records of its subject, so a broker group that has missed the isolation learns of it here.
+    OfIsolatedLane {
+        time_ms: i64,
+    },
+}
+
+impl Deletion {
+    pub(crate) fn of(record: &Record) -> Self {
+        serde_json::from_slice(&record.value).unwrap_or(Self::At(0))
+    }
+
+    pub(crate) fn time_ms(self) -> i64 {
+        let (Self::At(time_ms) | Self::OfIsolatedLane { time_ms }) = self;
+        time_ms
+    }
+}
 
 /// New values for some fields of one subject.
 #[derive(Debug, PartialEq)]
@@ -54,6 +77,18 @@ impl Values {
             .to_rocketmq(&change.key, &change.value)
             .ok()
             .map(|(name, value)| Self::of_setting(name, &value))
+    }
+
+    /// Marks the deletion of a lane that is isolated in this state.
+    pub(crate) fn with_isolation(mut self, state: &State) -> Self {
+        let group = state.groups.get(&self.subject.name).filter(|_| self.subject.kind == SubjectKind::Group);
+        if group.is_some_and(|group| group.lane().is_some_and(|lane| lane.is_isolated))
+            && let [(field, value)] = &mut self.fields[..]
+            && let Some(time_ms) = value.as_i64().filter(|_| field.is_empty())
+        {
+            *value = json!(Deletion::OfIsolatedLane { time_ms });
+        }
+        self
     }
 
     /// The name and the value are in RocketMQ's notation.

@@ -9,6 +9,7 @@ answer-cancel-delayed-done = Cancelled { $message }.
 answer-change-missed = { $name } is not running, and will not get this change, because it runs RocketMQ or has not finished its upgrade. Repeat the change when it returns, or give it up with `raftmq cluster retire-broker { $name } --force`.
 answer-change-postponed = { $name } is not running, and gets the change when it returns. If it is gone for good, run `raftmq cluster retire-broker { $name } --force`
 answer-comparison-incomplete = The broker groups could not be compared, because some of them did not answer in time: ask again.
+answer-copy-not-isolated = From now on, { $group } also gets the messages that match { $rule }, unless you give it an isolated lane with that rule.
 answer-create-topic-extends = Other broker groups already have this topic, so its settings apply. Most keys move to another queue, and may arrive out of order: `raftmq topic spread` keeps the order.
 answer-delayed-message-missing = the topic { $topic } has no delayed message { $id }: it may have been delivered or cancelled. A key is not an id: see `raftmq delay list --key KEY`
 answer-discard-deferred-count = The broker group { $name } has discarded { $messages }.
@@ -31,10 +32,12 @@ answer-events-need-upgrade = events are recorded once the upgrade is finished: s
 answer-forget-stopped-count = The broker group { $name } has removed { $count } from its records, such as { $named }.
 answer-group-exists = the consumer group { $group } exists already: choose another name, or change the existing consumer group
 answer-lane-base-missing = cannot create the lane, because the base group { $base } does not exist: create that consumer group first
+answer-lane-gives-up = The lane is isolated, so nobody gets the messages that its expression selects.
 answer-lane-idle-time-invalid = the time after which an idle lane ends must be at least 1s; use 0 if the lane should never end automatically
 answer-lane-name-ended = the ended lane { $group } still exists on { $broker }: delete it first, or choose a new name
 answer-lane-name-taken = the consumer group { $group } exists already, so it cannot become a lane: choose a new name, and create the lane before you start its consumers
 answer-lane-not-paused = Its lane { $lane } goes on until you pause that too.
+answer-lane-partly-isolated = cannot end the lane { $group }, because it is not isolated on { $broker }, where its base group would get its messages: first set the attribute lane.isolated again, to true or false
 answer-list-overflow = { $named } and { $more } more
 answer-member-pending-copy = Node { $node } copies the log, and becomes a voter afterwards.
 answer-member-pending-demotion = Node { $node } is about to stop voting.
@@ -396,6 +399,8 @@ finding-lane-ended = The lane { $group } has ended, and its base group has not t
 finding-lane-ended-base = The ended lane { $name } has not handed all messages back to its base group yet.
 finding-lane-ended-base-remedy = Keep the consumers of the base group running, and look at the lane with `raftmq group show`.
 finding-lane-ended-deferred-remedy = No consumer of the base group takes the deferred messages of this lane. Start one whose subscription matches them, or give them up with `raftmq group discard-deferred { $name }`.
+finding-lane-ended-isolated = The isolated lane { $group } has ended, and still has messages.
+finding-lane-ended-isolated-remedy = Delete it with `raftmq group delete { $name }`. If the lane still owes its base group messages from before the isolation, the command refuses and says so.
 finding-lane-ended-remedy = Keep the base group's consumers running. They take over a message if all their filters match it. Retries and messages in flight follow when they are due.
 finding-member-behind = Node { $node } is { $count } log entries behind.
 finding-member-behind-remedy = The node catches up by itself. If it does not, check its disk and its network.
@@ -412,7 +417,8 @@ finding-name-server-unreachable = The name server { $address } has no routes to 
 finding-name-server-unreachable-remedy = Add the name server to `namesrv` on the broker group's nodes, and check that they can reach it.
 finding-no-consumers = Consumer group { $group } has no connected consumer{ $backlog }.
 finding-no-consumers-at-broker = Consumer group { $group } lags on { $broker }, to which none of its consumers is connected.
-finding-no-consumers-lane-remedy = Start the consumers of the lane, or end the lane so that its base group gets the lane's messages. If they are test messages, make sure first that the lane has the attribute lane.isolated=true.
+finding-no-consumers-isolated-remedy = Start the consumers of the lane, or end the lane, which gives up the messages that it isolates.
+finding-no-consumers-lane-remedy = Start the consumers of the lane, or end the lane so that its base group gets the lane's messages. If they are test messages, first give the lane the attribute lane.isolated=true.
 finding-no-consumers-remedy = Start its consumers, or check that they can reach the brokers.
 finding-no-leader = There is no leader, so no message is stored or delivered.
 finding-no-leader-lag = Consumer group { $group } is { $behind } behind, and { $brokers } has no leader.
@@ -727,7 +733,7 @@ ui-hint-group-attributes = One NAME=VALUE on each line, such as lite.bind.topic=
 ui-hint-in-flight = The consumers have popped these messages and not acknowledged them. The oldest comes first.
 ui-hint-join-member = Start it with raftmq broker --join
 ui-hint-keys = Separated by spaces
-ui-hint-lane-attributes = One NAME=VALUE on each line. lane.isolated=true keeps the messages of a test from the base group for good
+ui-hint-lane-attributes = One NAME=VALUE on each line. lane.isolated=true keeps the messages of a test from the base group
 ui-hint-lane-rule = A percentage such as 5%, or an SQL92 expression
 ui-hint-limit = 0 for no limit
 ui-hint-lite-parent = Empty for light queues

@@ -9,6 +9,7 @@ answer-cancel-delayed-done = 已取消 { $message }。
 answer-change-missed = { $name } 未在运行，且不会收到此变更，因为它运行的是 RocketMQ 或尚未完成升级。请在它恢复后重复此变更，或用 `raftmq cluster retire-broker { $name } --force` 放弃它。
 answer-change-postponed = { $name } 未在运行，恢复后会收到此变更。若已永久丢失，请运行 `raftmq cluster retire-broker { $name } --force`
 answer-comparison-incomplete = 部分 Broker 组未及时响应，未能比较：请稍后重试。
+answer-copy-not-isolated = 从现在起，{ $group } 也会收到匹配 { $rule } 的消息，除非为其创建使用该规则的隔离泳道。
 answer-create-topic-extends = 其他 Broker 组已有此主题，因此新队列沿用其配置。此后生产者会把大多数分区键的消息发送到与之前不同的队列，消费者收到这些消息的顺序可能被打乱。`raftmq topic spread` 可保持顺序。
 answer-delayed-message-missing = 主题 { $topic } 没有 ID 为 { $id } 的延时消息：它可能已投递或已取消。Key 不是 ID：请用 `raftmq delay list --key KEY` 查找 ID
 answer-discard-deferred-count = { $name } 已丢弃 { $messages }。
@@ -31,10 +32,12 @@ answer-events-need-upgrade = 完成升级后才会记录事件：参见 `raftmq 
 answer-forget-stopped-count = { $name } 已不再记录 { $count }，例如 { $named }。
 answer-group-exists = 消费者组 { $group } 已存在：请直接修改
 answer-lane-base-missing = 基准组 { $base } 不存在：请先创建
+answer-lane-gives-up = 该泳道已隔离，因此其表达式选中的消息不会再投递给任何人。
 answer-lane-idle-time-invalid = 泳道的空闲时长至少为 1s，0 表示永不结束
 answer-lane-name-ended = 已结束的泳道 { $group } 仍存在于 { $broker }：请先删除它，或换一个名称
 answer-lane-name-taken = 消费者组 { $group } 已存在：泳道需要新的名称，并且要在其消费者启动前创建
 answer-lane-not-paused = 其泳道 { $lane } 会继续消费，除非也将其暂停。
+answer-lane-partly-isolated = 无法结束泳道 { $group }：它在 { $broker } 上未隔离，基准组会在那里收到其消息。请先重新将属性 lane.isolated 设为 true 或 false
 answer-list-overflow = { $named } 及另外 { $more } 个
 answer-member-pending-copy = 节点 { $node } 正在复制日志，之后参与投票。
 answer-member-pending-demotion = 节点 { $node } 即将停止投票。
@@ -536,6 +539,8 @@ finding-lane-ended = 泳道 { $group } 已结束，基准组尚未接管其全�
 finding-lane-ended-base = 其已结束的泳道 { $name } 尚未交回全部消息。
 finding-lane-ended-base-remedy = 请保持消费者运行，并用 `raftmq group show` 查看该泳道。
 finding-lane-ended-deferred-remedy = 基准组的消费者都不接收该泳道的暂缓消息。请启动订阅与之匹配的消费者，或用 `raftmq group discard-deferred { $name }` 放弃这些消息。
+finding-lane-ended-isolated = 已隔离的泳道 { $group } 已结束，但仍有消息。
+finding-lane-ended-isolated-remedy = 请用 `raftmq group delete { $name }` 将其删除。如果泳道还有隔离之前的消息未交回基准组，该命令会拒绝并说明原因。
 finding-lane-ended-remedy = 基准组有消费者在运行且它们的过滤条件都匹配某条消息时，即可收到该消息。处理中的消息和等待中的重试消息到期后交回。
 finding-member-behind = 节点 { $node } 落后 { $count } 条日志。
 finding-member-behind-remedy = 它会自动追平。否则请检查其磁盘和网络。
@@ -552,7 +557,8 @@ finding-name-server-unreachable = NameServer { $address } 中没有 { $name } �
 finding-name-server-unreachable-remedy = 请将它加入该 Broker 组各节点的 namesrv，并确认网络可达。
 finding-no-consumers = 消费者组 { $group } 没有在线的消费者{ $backlog }。
 finding-no-consumers-at-broker = 消费者组 { $group } 在 { $broker } 上有堆积，但没有消费者连接到它。
-finding-no-consumers-lane-remedy = 请启动其消费者，或结束泳道以便基准组接管其消息。如果是测试消息，请先确认泳道带有属性 lane.isolated=true。
+finding-no-consumers-isolated-remedy = 请启动其消费者，或结束泳道；结束后其隔离的消息将被放弃。
+finding-no-consumers-lane-remedy = 请启动其消费者，或结束泳道以便基准组接管其消息。如果是测试消息，请先为泳道设置属性 lane.isolated=true。
 finding-no-consumers-remedy = 请启动其消费者，或检查它们能否连接到 Broker。
 finding-no-leader = 没有 Leader，消息无法存储和投递。
 finding-no-leader-lag = 消费者组 { $group } 消费延迟 { $behind }，且 { $brokers } 没有 Leader。
@@ -923,7 +929,7 @@ ui-hint-group-attributes = 每行一个 NAME=VALUE，例如 lite.bind.topic=Chat
 ui-hint-in-flight = 这些消息已被消费者取出，但尚未确认。最早的排在最前。
 ui-hint-join-member = 请用 raftmq broker --join 启动
 ui-hint-keys = 以空格分隔
-ui-hint-lane-attributes = 每行一个 NAME=VALUE。lane.isolated=true 可使测试消息永不进入基准组
+ui-hint-lane-attributes = 每行一个 NAME=VALUE。lane.isolated=true 可使测试消息不进入基准组
 ui-hint-lane-rule = 百分比（如 5%）或 SQL92 表达式
 ui-hint-limit = 0 表示不限
 ui-hint-lite-parent = 留空表示轻量队列

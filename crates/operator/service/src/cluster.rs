@@ -316,6 +316,7 @@ impl Admin {
                 json!(Execution { request, ..operation }.change().await?)
             }
             Request::ChangeGroup(change) => {
+                Box::pin(lanes::check_end(&fan_out, change)).await?;
                 Box::pin(lanes::check_drain(&fan_out, change)).await?;
                 json!(operation.change().await?)
             }

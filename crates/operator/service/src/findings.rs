@@ -394,6 +394,13 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             false => tr!("finding-lane-ended-remedy"),
         };
         let text = tr!("finding-lane-ended", group = group.name);
+        let (text, remedy) = match group.lane.as_ref().is_some_and(|lane| lane.is_isolated) {
+            true => (
+                tr!("finding-lane-ended-isolated", group = group.name),
+                tr!("finding-lane-ended-isolated-remedy", name),
+            ),
+            false => (text, remedy),
+        };
         found.extend((group.lag > 0).then(|| {
             Finding::new(
                 FindingName::LaneEnded,
@@ -414,7 +421,8 @@ fn evident_findings(group: &GroupSummary, now_ms: i64) -> Vec<Finding> {
             .with_next_step(NextStep::ResumeGroup),
         );
     } else if group.consumers == 0 && group.lag > group.lane_lag {
-        let remedy = match group.lane {
+        let remedy = match &group.lane {
+            Some(lane) if lane.is_isolated => tr!("finding-no-consumers-isolated-remedy"),
             Some(_) => tr!("finding-no-consumers-lane-remedy"),
             None => tr!("finding-no-consumers-remedy"),
         };

@@ -89,7 +89,8 @@ fn find_owed(
         _ => unread.end,
     };
     // A message that no known filter matches is passed for good, so the filters of the base group have to be known first.
-    if has_ended && !is_retry && unread.start < own_end && !takers.are_complete(state) {
+    let hands_back = has_ended && !state.is_wholly_isolated(&queue.group);
+    if hands_back && !is_retry && unread.start < own_end && !takers.are_complete(state) {
         return Ok((Deferrals::default(), unread.start));
     }
     let other_filters = delivery_control.other_filters(&queue.group, &queue.topic);

@@ -68,6 +68,10 @@ pub(crate) async fn member_behind<'a, C: Connection>(
     before: u64,
 ) -> Result<Option<Straggler<'a>>, Error> {
     let mut members: Vec<_> = lane_set.members().collect();
+    // The rules of other lanes make no difference to a wholly isolated one.
+    members.retain(|member| {
+        lane_set.end_of(member).is_some() || !parts.replica.state().is_wholly_isolated(member)
+    });
     members.sort_by_key(|member| lane_set.end_of(member).is_some());
     for member in members {
         for topic in topics_of_lane(parts, &lane_set.base, member) {

@@ -1,38 +1,47 @@
 //! Removes the [isolations](crate::state::Isolation) of deleted lanes and of replaced expressions, once their messages have expired.
 
+use raftmq_message::topic::is_system_topic;
+use raftmq_store::{Boundary, StoreError};
+
 use super::parts::DeployTaskParts;
 use crate::clients::Connection;
-use crate::consume::owed::is_reached;
 use crate::error::Error;
 use crate::leader::Leadership;
-use crate::metadata::remove_isolation;
+use crate::metadata::{put_isolation, remove_isolation};
+use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
 
 #[derive(Default)]
 pub(super) struct IsolationKeeper {
-    /// The topic whose archived messages have kept the oldest isolation at the last look. It usually still does.
+    /// The topic whose messages have kept the oldest isolation at the last look. It usually still does.
     obstacle: Option<String>,
 }
 
 impl IsolationKeeper {
-    /// Removes the isolation that has ended first, unless any topic has messages from before that end.
-    pub(super) async fn remove_oldest<C: Connection>(
+    /// Finds out until when the messages of an ended isolation can become visible, or else removes the oldest one if no topic has
+    /// messages from before that time.
+    pub(super) async fn advance<C: Connection>(
         &mut self,
         parts: &DeployTaskParts<'_, C>,
         leadership: &Leadership,
     ) -> Result<(), Error> {
-        let all = parts.replica.state().isolations.all();
-        let ended = all.iter().filter_map(|isolation| Some((isolation.end?.physical_offset, isolation)));
-        let oldest = ended.min_by_key(|(end, _)| *end);
-        let Some((end, isolation)) = oldest.filter(|(end, _)| *end <= parts.replica.store().expired_end())
-        else {
-            return Ok(());
+        let state = parts.replica.state();
+        let all = state.isolations.all();
+        let ended = all.iter().filter_map(|isolation| Some((isolation.end?, isolation)));
+        let Some((end, isolation)) = ended.min_by_key(|(end, _)| end.visible_ms) else { return Ok(()) };
+        let Some(visible_ms) = end.visible_ms else {
+            let end = end.with_last_due(parts.timers.due_limit_ms().unwrap_or(i64::MIN));
+            return put_isolation(state, leadership, isolation.until(&isolation.base, end)).await;
         };
+        if parts.replica.group().clock().now_ms() < visible_ms {
+            return Ok(());
+        }
         let obstacle = self.obstacle.take();
-        let find_obstacle = move |replica: &Replica| -> Result<Option<String>, Error> {
+        let find_obstacle = move |replica: &Replica| -> Result<Option<String>, StoreError> {
             let topics = std::iter::once_with(|| replica.state().topics.all()).flatten();
+            let topics = topics.filter(|topic| !is_system_topic(&topic.name));
             for topic in obstacle.into_iter().chain(topics.map(|topic| topic.name.clone())) {
-                if !is_reached(replica, None, &topic, end)? {
+                if has_messages_before(replica, &topic, visible_ms)? {
                     return Ok(Some(topic));
                 }
             }
@@ -44,4 +53,15 @@ impl IsolationKeeper {
         }
         Ok(())
     }
+}
+
+/// May block on the disk.
+fn has_messages_before(replica: &Replica, topic: &str, time_ms: i64) -> Result<bool, StoreError> {
+    for queue_id in 0..replica.state().topics.get(topic).map_or(0, |topic| topic.queues()) {
+        let queue = QueueReader::new(replica, topic, queue_id);
+        if queue.unexpired().start < queue.offset_at_time(time_ms, Boundary::Lower)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::topic::dlq_topic;
+use raftmq_store::TimerIndex;
 
 use crate::clients::readers::Protocol;
 use crate::clients::{ClientRegistry, Connection};
@@ -32,6 +33,7 @@ pub(crate) struct DeployTaskParts<'a, C: Connection> {
     pub(crate) pops: &'a PopService,
     pub(crate) delivery_control: &'a Arc<DeliveryControl>,
     pub(crate) traffic: &'a Traffic,
+    pub(crate) timers: &'a TimerIndex,
 }
 
 impl<C: Connection> DeployTaskParts<'_, C> {

@@ -24,19 +24,18 @@ pub(crate) fn pass_reason_of(
     group: &str,
     message: &RecordView<'_>,
 ) -> Option<PassReason> {
-    if let Some(claim) = Claims::of(replica.state(), group).on(message, &mut 0)
-        && claim.owner() != Some(group)
-    {
-        // An ended lane may have consumed the message or given it up, and others may have got it before it was isolated.
-        let is_withheld = claim.isolation.lane != group
-            && claim.isolation.since <= message.physical_offset().cast_unsigned();
-        return is_withheld.then_some(PassReason::Filtered);
-    }
     let search = CopySearch { replica, index, group, message };
     let newest = search.newest()?;
     let copy = newest.as_ref().map(|slice| RecordView::parse(slice)).transpose().ok()?;
     let position = copy.as_ref().unwrap_or(message).physical_offset().cast_unsigned();
     let state = replica.state();
+    let claims = Claims::of(state, group);
+    if let Some(claim) = claims.on(message, &mut 0).filter(|claim| claim.owner() != Some(group))
+        && copy.is_none()
+    {
+        // An ended lane may have consumed the message, or have given it up.
+        return (claim.isolation.lane != group).then_some(PassReason::Filtered);
+    }
     let judge = |record: &RecordView<'_>,
                  passed: Option<PassReason>,
                  matches: &dyn Fn(&FilterTexts) -> Option<bool>| {

@@ -15,7 +15,7 @@ use crate::produce::send::{FailedDelivery, origin_topic};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
 use crate::replica::Replica;
-use crate::state::{Claims, LaneSet, PopQueue};
+use crate::state::{Claims, LaneSet, PopQueue, State};
 
 /// One entry deals with at most this many messages.
 pub(crate) const MESSAGES_PER_ENTRY_MAX: usize = 1024;
@@ -79,7 +79,7 @@ impl Redelivery {
             let reader = QueueReader::new(replica, &queue.topic, queue.queue_id);
             let count =
                 retries.read_max(&queue, offsets.first().copied().unwrap_or(0), MESSAGES_PER_ENTRY_MAX);
-            let claims = Claims::of(replica.state(), &recipient);
+            let claims = claims_on(replica.state(), &queue, &recipient);
             let choose = |record: &RecordView<'_>| match claims.on(record, &mut 0) {
                 None => choose(retries, replica, record),
                 Some(claim) if claim.owner() == Some(&recipient) => choose(retries, replica, record),
@@ -138,13 +138,25 @@ impl Redelivery {
     }
 }
 
+/// Returns true if a queue has the retries or dead letters of its consumer group.
+fn holds_copies(PopQueue { group, topic, .. }: &PopQueue) -> bool {
+    is_retry_queue_of(group, topic) || topic == SCHEDULE_TOPIC || *topic == dlq_topic(group)
+}
+
+/// Returns the claims that can keep the messages of a queue from a recipient. The retries of a member that is not isolated are
+/// exempt, because their originals were not claimed, although the retries may be newer than an isolation.
+fn claims_on(state: &State, queue: &PopQueue, recipient: &str) -> Claims {
+    let base = state.groups.base_of(&queue.group);
+    let is_exempt = holds_copies(queue)
+        && base == state.groups.base_of(recipient)
+        && state.isolations.present_of(&base, &queue.group).is_none();
+    if is_exempt { Claims::NONE } else { Claims::of(state, recipient) }
+}
+
 /// Returns the attempts that the copy of a message states. Only a retry or a dead letter has used up any.
 fn history<'a>(queue: &PopQueue, recipient: &'a str, record: &RecordView<'_>) -> FailedDelivery<'a> {
     let of_retry = FailedDelivery::of_retry(recipient, record);
-    match is_retry_queue_of(&queue.group, &queue.topic)
-        || queue.topic == SCHEDULE_TOPIC
-        || queue.topic == dlq_topic(&queue.group)
-    {
+    match holds_copies(queue) {
         true => FailedDelivery { is_unseen: queue.group != recipient, ..of_retry },
         false => FailedDelivery { attempts: 0, interruptions: 0, is_unseen: true, ..of_retry },
     }

@@ -33,7 +33,7 @@ pub(super) async fn set(server: &BrokerServer, name: &str, value: &str) {
 }
 
 /// Sends other messages until everything that is in the log now has expired.
-pub(super) async fn expire_all(f: &Fixture) {
+async fn expire_all(f: &Fixture) {
     expire_with(f, 2).await;
 }
 

@@ -1,16 +1,20 @@
 //! Tests that no message of an isolated lane reaches its base group or another lane.
 
+use std::sync::atomic::{AtomicI64, Ordering};
+
 use raftmq_broker::consume::owed::PassReason;
 use raftmq_broker::consume::resets::OffsetTarget;
+use raftmq_broker::metadata::{Definition, GroupChange};
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_ISOLATED, LANE_RULE};
 use raftmq_message::RecordView;
+use raftmq_world::{Clock, SystemClock};
 
-use super::carrying::expire_all;
 use super::deployments::{Puller, change};
 use super::fences::{broadcaster, forget};
 use super::lanes::delete;
 use super::*;
+use crate::tests::test_cluster::TestCluster;
 
 const TEST_RULE: &str = "TAGS = 'test'";
 
@@ -67,8 +71,8 @@ fn stored_in(f: &Fixture, topic: &str) -> u64 {
     f.broker.context.broker.queues().offset_bounds(topic, 0).1
 }
 
-fn isolations(f: &Fixture) -> usize {
-    f.broker.context.broker.table_usages().iter().find(|usage| usage.label == "isolations").unwrap().count
+fn isolations(broker: &BrokerServer) -> usize {
+    broker.context.broker.table_usages().iter().find(|usage| usage.label == "isolations").unwrap().count
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,10 +98,16 @@ async fn end_of_the_lane_hands_over_the_messages_of_a_rule_that_was_not_isolated
     change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
     producer.store(&["test", "paid"]).await;
     stable.commit("T", 3).await;
-    change(&f, "L", &[(LANE_RULE, TEST_RULE), (LANE_ISOLATED, "true")]).await.unwrap();
+    change(&f, "L", &[(LANE_RULE, TEST_RULE)]).await.unwrap();
+    producer.store(&["test"]).await;
+    stable.commit("T", 4).await;
+    change(&f, "L", &[(LANE_ISOLATED, "true")]).await.unwrap();
+    change(&f, "renamed", &[]).await.unwrap();
+    copy_offsets(&f, "G", "renamed").await;
+    assert_eq!(f.state.offsets.get("renamed", "T", 0), Some(1));
     forget(&f, "L").await;
-    assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["paid"]);
-    assert_eq!((stored_in(&f, "%RETRY%G"), f.state.deferred.count_of("G")), (1, 0));
+    assert_eq!(stable.collect("%RETRY%G", 0, 2).await, ["test", "paid"]);
+    assert_eq!((stored_in(&f, "%RETRY%G"), f.state.deferred.count_of("G")), (2, 0));
     f.stop().await;
 }
 
@@ -127,9 +137,6 @@ async fn isolation_lasts_beyond_the_end_and_covers_messages_that_were_on_their_w
     send_test(&mut producer, &f, "delayed", -60_000).await;
     send_test(&mut producer, &f, "after the deletion", 60_000).await;
     assert_eq!(stable.pull("T", 3, 0).await.0, ["after the deletion"]);
-    assert_eq!(isolations(&f), 1);
-    expire_all(&f).await;
-    f.wait_until(|f| isolations(f) == 0).await;
     f.stop().await;
 }
 
@@ -166,9 +173,13 @@ async fn copy_of_the_base_group_takes_nothing_from_the_lane() {
     change(&f, "renamed", &[]).await.unwrap();
     copy_offsets(&f, "G", "renamed").await;
     assert_eq!((f.state.offsets.get("renamed", "T", 0), stored_in(&f, "%RETRY%renamed")), (Some(3), 0));
-    copy_offsets(&f, "L", "renamed").await;
-    assert_eq!(stored_in(&f, "%RETRY%renamed"), 1);
-    copy_offsets(&f, "renamed", "G").await;
+    let mut renamed = Puller::push(&f, "renamed", "renamed", &[("T", "*")]).await;
+    assert_eq!(renamed.pull("T", 3, 0).await, (vec![], 3));
+    assert_eq!(renamed.pull("T", 1, 0).await.0, ["paid"]);
+    change(&f, "spare", &[]).await.unwrap();
+    copy_offsets(&f, "L", "spare").await;
+    assert_eq!(stored_in(&f, "%RETRY%spare"), 1);
+    copy_offsets(&f, "spare", "G").await;
     assert_eq!(stored_in(&f, "%RETRY%G"), 0);
     f.stop().await;
 }
@@ -185,25 +196,20 @@ async fn former_expression_stays_isolated_until_the_isolation_is_lifted() {
     forget(&f, "L").await;
     assert_eq!(replay(&f).await, ["paid", "later"]);
     change(&f, "L", &[(LANE_ISOLATED, "false")]).await.unwrap();
-    assert_eq!(isolations(&f), 0);
+    assert_eq!(isolations(&f.broker), 0);
     assert_eq!(replay(&f).await, ["test", "paid", "later", "trial"]);
     f.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn withheld_message_is_not_reported_as_consumed() {
-    let (f, mut producer) = start_with(&["test"]).await;
-    create_lane(&f, "L").await;
-    producer.store(&["test"]).await;
+    let (f, _, _stable) = start().await;
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
     let reason = |group, offset| {
         let slice = QueueReader::new(&f.broker.context.replica, "T", 0).message_at(offset).unwrap().unwrap();
         f.broker.context.broker.pass_reason_of(group, &RecordView::parse(&slice).unwrap())
     };
-    assert_eq!(
-        [reason("G", 0), reason("G", 1), reason("L", 1)],
-        [PassReason::Unknown, PassReason::Filtered, PassReason::Unknown]
-    );
+    assert_eq!([reason("G", 1), reason("L", 1)], [PassReason::Filtered, PassReason::Unknown]);
     f.stop().await;
 }
 
@@ -219,4 +225,128 @@ async fn only_a_lane_with_an_expression_can_be_isolated() {
         assert!(refusal.contains(reason), "{refusal}");
     }
     f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_from_before_an_isolated_lane_keep_their_owner() {
+    let (f, mut producer) = start_with(&["test"]).await;
+    create_lane(&f, "M").await;
+    producer.store(&["test"]).await;
+    create_lane(&f, "L").await;
+    producer.store(&["test"]).await;
+    for (group, count) in [("G", 1), ("M", 2), ("L", 0)] {
+        let (bodies, _) = Puller::push(&f, group, group, &[("T", "*")]).await.pull("T", 0, 0).await;
+        assert_eq!(bodies.len(), count, "{group}");
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canary_with_the_name_of_a_deleted_lane_gets_none_of_its_messages() {
+    let (f, mut producer, _stable) = start().await;
+    end_and_delete(&f).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    send_test(&mut producer, &f, "delayed", -60_000).await;
+    producer.store(&["paid"]).await;
+    assert_eq!(Puller::push(&f, "L", "canary", &[("T", "*")]).await.pull("T", 1, 0).await.0, ["paid"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_test_environment_holds_up_neither_a_canary_nor_its_own_deletion() {
+    let (f, mut producer, stable) = start().await;
+    assert_eq!(f.broker.context.broker.lag_of_lanes("G").messages, 0);
+    change(&f, "A", &[(LANE_BASE, "G"), (LANE_RULE, "5%")]).await.unwrap();
+    forget(&f, "A").await;
+    send_back(&f, &mut producer, "18").await;
+    drop(stable);
+    end_and_delete(&f).await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolation_of_a_deleted_lane_goes_with_a_delayed_message_to_another_broker_group() {
+    let (old, _, _stable) = start().await;
+    end_and_delete(&old).await;
+    let (new, mut producer) = start_with(&["test"]).await;
+    let definitions = |offset| {
+        let slice =
+            QueueReader::new(&old.broker.context.replica, "T", 0).message_at(offset).unwrap().unwrap();
+        Definition::isolations_for(&old.state, &[(RecordView::parse(&slice).unwrap(), 0)])
+    };
+    assert!(definitions(2).is_empty());
+    for definition in [definitions(1), definitions(1)].concat() {
+        new.broker.context.broker.consumer_groups().inherit(definition).await.unwrap();
+    }
+    assert_eq!(isolations(&new.broker), 1);
+    send_test(&mut producer, &new, "delayed", -60_000).await;
+    send_test(&mut producer, &new, "later", 60_000).await;
+    assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["test", "later"]);
+    old.stop().await;
+    new.stop().await;
+}
+
+const DAY_MS: i64 = 24 * 3_600_000;
+
+#[derive(Debug, Default)]
+struct Calendar {
+    below: SystemClock,
+    days: AtomicI64,
+}
+
+impl Clock for Calendar {
+    fn now_ms(&self) -> i64 {
+        self.below.now_ms() + self.days.load(Ordering::Relaxed) * DAY_MS
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.below.monotonic()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolation_of_a_deleted_lane_is_forgotten_after_the_last_timer() {
+    let calendar = Arc::new(Calendar::default());
+    let cluster =
+        TestCluster::start_in_worlds(&[], |_| World { clock: calendar.clone(), ..World::system() }).await;
+    let leader = cluster.leader().await;
+    let server = &cluster.members[leader].0;
+    let broker = &server.context.broker;
+    let mut lane = GroupChange { lane_of: Some("G".into()), ..GroupChange::new("L") };
+    for (name, value) in [(LANE_RULE, TEST_RULE), (LANE_ISOLATED, "true"), (LANE_ENDED, "true")] {
+        lane.attributes.set(name, value);
+    }
+    cluster
+        .wait_until(|own| own.members[leader].1.feature_level() == raftmq_broker::state::FEATURE_LEVEL)
+        .await;
+    for change in [GroupChange::new("G"), lane] {
+        broker.consumer_groups().change_group(&change).await.unwrap();
+    }
+    let delay = format!("TAGS=test;TIMER_DELAY_MS={};", 30 * DAY_MS);
+    cluster.client(leader).await.call_ok(send_with(&delay, "timer")).await;
+    broker.replica().wait_until_visible().await;
+    broker.delete_group(GroupDeletion { name: "L", with_offsets: true }).await.unwrap();
+    calendar.days.store(20, Ordering::Relaxed);
+    // The deploy task looks at the isolation meanwhile.
+    tokio::time::sleep(Duration::from_millis(3500)).await;
+    assert_eq!(isolations(server), 1);
+    calendar.days.store(35, Ordering::Relaxed);
+    cluster.wait_until(|_| isolations(server) == 0).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_broker_group_takes_a_lane_that_an_early_consumer_has_created_as_an_ordinary_group() {
+    let (old, _, _stable) = start().await;
+    let (new, _) = start_with(&[]).await;
+    let groups = new.broker.context.broker.consumer_groups();
+    groups.create_group("L").await.unwrap();
+    groups
+        .inherit(Definition::Group(Arc::unwrap_or_clone(old.state.groups.get("L").unwrap())))
+        .await
+        .unwrap();
+    new.client().await.store(&["test", "paid"]).await;
+    assert_eq!(bodies(&new.client().await.pop(pop_of(32)).await), ["paid"]);
+    old.stop().await;
+    new.stop().await;
 }

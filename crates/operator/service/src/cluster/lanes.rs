@@ -1,4 +1,4 @@
-//! Checks the creation of a lane, a copy or deletion of offsets, and the id of a consumer to drain, against the whole cluster. Clients
+//! Checks the creation and the end of a lane, a copy or deletion of offsets, and the id of a consumer to drain, against the whole cluster. Clients
 //! reach only the broker groups that they use, so no single one knows all consumers, or whether a name is taken or misspelled.
 
 use raftmq_api::text::quoted;
@@ -42,6 +42,25 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
     {
         true => Ok(()),
         false => Err(ProblemKind::Exists.with(tr!("answer-lane-name-taken", group = quoted(&new.group)))),
+    }
+}
+
+/// Refuses to end a lane that is isolated on only some broker groups, because the others would hand its messages over.
+pub(super) async fn check_end(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
+    if !change.end_lane || fan_out.directory.addresses.len() <= 1 {
+        return Ok(());
+    }
+    let parts = fan_out.execute::<Group>(None, Call::of(GetGroup { group: change.group.clone() })).await;
+    let find = |is_isolated: bool| {
+        let is_such =
+            |part: &Group| part.summary.lane.as_ref().is_some_and(|lane| lane.is_isolated == is_isolated);
+        parts.iter().flatten().find(|(_, part)| is_such(part))
+    };
+    match find(true).and(find(false)) {
+        Some((broker, _)) => {
+            Err(ProblemKind::Refused.with(tr!("answer-lane-partly-isolated", group = change.group, broker)))
+        }
+        None => Ok(()),
     }
 }
 

@@ -155,8 +155,9 @@ impl LocalMember {
         let groups = self.state().groups.all();
         let of_base = |group: &Arc<SubscriptionGroup>| {
             let lane = lane_of(group).filter(|lane| lane.base == base)?;
-            let is_handing_back =
-                lane.has_ended && self.group_summary(group).is_ok_and(|summary| summary.lag > 0);
+            let is_handing_back = lane.has_ended
+                && !self.state().is_wholly_isolated(&group.name)
+                && self.group_summary(group).is_ok_and(|summary| summary.lag > 0);
             Some(Lane { is_handing_back, ..lane })
         };
         groups.iter().filter_map(of_base).collect()
@@ -342,7 +343,7 @@ impl LocalMember {
         self.put_group(creation).await
     }
 
-    /// Returns a note if lanes go on beside a paused base group.
+    /// Returns a note if lanes go on beside a paused base group, or if the end of a lane gives up messages.
     pub(super) async fn change_group(&self, change: &ChangeGroup) -> Result<Vec<String>, Problem> {
         self.existing_group(&change.group)?;
         self.put_group(group_change(change)?).await?;
@@ -351,7 +352,10 @@ impl LocalMember {
             !group.is_paused()
                 && group.lane().is_some_and(|lane| lane.base == change.group && !lane.has_ended)
         });
-        Ok(lanes.iter().map(|lane| tr!("answer-lane-not-paused", lane = lane.name)).collect())
+        let changed = self.state().groups.get(&change.group).filter(|_| change.end_lane);
+        let gives_up = changed.is_some_and(|group| group.lane().is_some_and(|lane| lane.is_isolated));
+        let notes = lanes.iter().map(|lane| tr!("answer-lane-not-paused", lane = lane.name));
+        Ok(notes.chain(gives_up.then(|| tr!("answer-lane-gives-up"))).collect())
     }
 
     async fn put_group(&self, change: GroupChange) -> Result<(), Problem> {

@@ -200,7 +200,7 @@ impl LocalMember {
                     Some(group) => self.dead_letters_for_batch(group, &topic.name, queue_id, offsets)?,
                     None => self.delayed_for_batch(&topic.name, queue_id, offsets)?,
                 };
-                let definitions = self.definitions_for(&items);
+                let definitions = self.definitions_for(&items)?;
                 return Ok(Some(HandoverBatch {
                     group_id: self.status().group_id.unwrap_or_default(),
                     topic: name,
@@ -268,9 +268,15 @@ impl LocalMember {
         Ok((items, offsets.end))
     }
 
-    /// Returns the consumer groups whose retries and dead letters these are, with their topics for such messages.
-    fn definitions_for(&self, items: &[HandoverItem]) -> Vec<Definition> {
-        let mut definitions = Vec::new();
+    /// Returns the consumer groups whose retries and dead letters these are, with their topics for such messages, and the
+    /// isolations that apply to the delayed messages.
+    fn definitions_for(&self, items: &[HandoverItem]) -> Result<Vec<Definition>, Problem> {
+        let records: Vec<_> = items.iter().map(decode).collect::<Result<_, _>>()?;
+        let mut delayed = Vec::new();
+        for (item, bytes) in items.iter().zip(&records) {
+            delayed.extend(Some(parse(bytes)?).zip(item.due_ms));
+        }
+        let mut definitions = Definition::isolations_for(self.state(), &delayed);
         for topic in items.iter().map(|item| &item.topic).collect::<BTreeSet<_>>() {
             if let Some(group) = group_of_dlq_topic(topic).or_else(|| group_of_retry_topic(topic)) {
                 definitions
@@ -279,7 +285,7 @@ impl LocalMember {
                     .extend(self.state().topics.get(topic).map(Arc::unwrap_or_clone).map(Definition::Topic));
             }
         }
-        definitions
+        Ok(definitions)
     }
 
     pub(super) async fn confirm_handover_batch(&self, copied: &HandoverCommand) -> Result<(), Problem> {
@@ -318,9 +324,6 @@ impl LocalMember {
             }
         }
         self.inherit(definitions).await?;
-        let decode = |item: &HandoverItem| {
-            STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))
-        };
         let records: Vec<_> = items.iter().map(decode).collect::<Result<_, _>>()?;
         // The messages of another topic may go to another broker group in the next attempt, so each topic is a series of its own.
         let mut by_origin = BTreeMap::<_, Vec<_>>::new();
@@ -335,6 +338,10 @@ impl LocalMember {
         }
         Ok(())
     }
+}
+
+fn decode(item: &HandoverItem) -> Result<Vec<u8>, Problem> {
+    STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))
 }
 
 fn parse(bytes: &[u8]) -> Result<RecordView<'_>, Problem> {

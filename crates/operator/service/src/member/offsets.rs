@@ -1,5 +1,7 @@
 //! Resets and copies the offsets of a consumer group on one broker.
 
+use std::collections::BTreeSet;
+
 use raftmq_api::time::Position;
 use raftmq_api::*;
 use raftmq_broker::consume::lite::ChildPosition;
@@ -252,7 +254,8 @@ impl LocalMember {
         Ok(effect)
     }
 
-    pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<(), Problem> {
+    /// Returns a note for each isolated lane of the source that has no counterpart at the destination.
+    pub(super) async fn copy_offsets(&self, copy: &CopyOffsets) -> Result<Vec<String>, Problem> {
         self.leadership()?;
         self.existing_group(&copy.source)?;
         copy.topic.as_deref().map(|topic| self.existing_topic_or_light_queue(topic)).transpose()?;
@@ -265,6 +268,13 @@ impl LocalMember {
         }
         let only = copy.topic.clone();
         let is_selected = move |topic: &str| only.as_deref().is_none_or(|only| only == topic);
-        self.broker().copy_offsets(checked, is_selected).await.map_err(problem_of)
+        self.broker().copy_offsets(checked, is_selected).await.map_err(problem_of)?;
+        let isolated_rules = |base: &str| -> BTreeSet<String> {
+            let lanes = self.state().groups.lanes_of(base);
+            let isolated = lanes.iter().filter_map(|group| group.lane()).filter(|lane| lane.is_isolated);
+            isolated.map(|lane| lane.rule.to_owned()).collect()
+        };
+        let missing = &isolated_rules(&copy.source) - &isolated_rules(&copy.group);
+        Ok(missing.iter().map(|rule| tr!("answer-copy-not-isolated", group = copy.group, rule)).collect())
     }
 }
