@@ -308,11 +308,6 @@ impl TimerIndex {
         self.state.lock().needed_slots(slot_of(due_ms)).map(|(_, slot)| slot.len()).sum()
     }
 
-    /// Returns a time before which all entries are due, unless there are none.
-    pub fn due_limit_ms(&self) -> Option<i64> {
-        self.state.lock().slots.last_key_value().map(|(slot, _)| slot_start_ms(slot + 1))
-    }
-
     /// Returns the start time of the first slot that has entries, searching from the slot of `due_ms` on.
     pub fn next_slot_ms(&self, due_ms: i64) -> Option<i64> {
         self.state.lock().needed_slots(slot_of(due_ms)).next().map(|(slot, _)| slot_start_ms(slot))

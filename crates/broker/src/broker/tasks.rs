@@ -94,7 +94,7 @@ impl<C: Connection> Broker<C> {
             pops: &self.pop_service,
             delivery_control: &self.delivery_control,
             traffic: &self.traffic,
-            timers: &self.views.timers,
+            timers: &self.timers,
         }
     }
 

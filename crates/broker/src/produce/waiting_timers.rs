@@ -234,6 +234,21 @@ impl WaitingTimers {
         Ok(summaries.blocks.values().map(|block| block.first.0).chain(indexed).chain(unread).min())
     }
 
+    /// Returns a time by which all waiting messages are due; `None` if there are none. May block on the disk.
+    pub(crate) fn last_due_ms(&self) -> Result<Option<i64>, StoreError> {
+        self.summarise(self.queue().unexpired().end, usize::MAX)?;
+        let blocks: Vec<_> = self.summaries().blocks.values().cloned().collect();
+        let mut last_ms = None;
+        for block in blocks {
+            last_ms = last_ms.max(match block.last.0 {
+                // A parcel's summary does not have that time before its first read.
+                i64::MAX => self.read(&block)?.iter().map(|entry| entry.due_ms).max(),
+                due_ms => Some(due_ms),
+            });
+        }
+        Ok(last_ms)
+    }
+
     /// Updates a bounded number of summaries, and returns the size of their messages. May block on the disk.
     pub(crate) fn count_bytes(&self) -> Result<u64, StoreError> {
         self.summarise(self.queue().unexpired().end, COUNTED_BLOCKS_MAX)?;

@@ -30,7 +30,9 @@ impl IsolationKeeper {
         let ended = all.iter().filter_map(|isolation| Some((isolation.end?, isolation)));
         let Some((end, isolation)) = ended.min_by_key(|(end, _)| end.visible_ms) else { return Ok(()) };
         let Some(visible_ms) = end.visible_ms else {
-            let end = end.with_last_due(parts.timers.due_limit_ms().unwrap_or(i64::MIN));
+            let timers = parts.timers.clone();
+            let last_due_ms = parts.replica.read(move |_: &Replica| timers.last_due_ms()).await??;
+            let end = end.with_last_due(last_due_ms.unwrap_or(i64::MIN));
             return put_isolation(state, leadership, isolation.until(&isolation.base, end)).await;
         };
         if parts.replica.group().clock().now_ms() < visible_ms {

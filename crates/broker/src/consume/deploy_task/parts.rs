@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::topic::dlq_topic;
-use raftmq_store::TimerIndex;
 
 use crate::clients::readers::Protocol;
 use crate::clients::{ClientRegistry, Connection};
@@ -17,6 +16,7 @@ use crate::counters::traffic::Traffic;
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::metadata::ConsumerGroupRegistry;
+use crate::produce::waiting_timers::WaitingTimers;
 use crate::queue::queues::QueueLookup;
 use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
@@ -33,7 +33,7 @@ pub(crate) struct DeployTaskParts<'a, C: Connection> {
     pub(crate) pops: &'a PopService,
     pub(crate) delivery_control: &'a Arc<DeliveryControl>,
     pub(crate) traffic: &'a Traffic,
-    pub(crate) timers: &'a TimerIndex,
+    pub(crate) timers: &'a Arc<WaitingTimers>,
 }
 
 impl<C: Connection> DeployTaskParts<'_, C> {
