@@ -26,7 +26,6 @@ use crate::consume::rewinds::{Rewinds, load_barriers};
 use crate::consume::skips::{SPANS_MAX, spans_of_reset, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership, MessageEntry};
-use crate::metadata::copy_isolations;
 use crate::produce::send::{FailedDelivery, MessageCopy};
 use crate::queue::queues::{QueueLookup, read_all};
 use crate::queue::reader::QueueReader;
@@ -517,9 +516,6 @@ impl OffsetResetter {
         drop(lock);
         tracing::info!(source, destination, offsets = resets.len(), "consumer offsets cloned");
         self.offsets.check_offset_limit(&resets)?;
-        if source != destination {
-            Box::pin(copy_isolations(&self.replica, &leadership, source, destination)).await?;
-        }
         // A repetition after a failure has to know that the destination has not chosen its offsets. The resets count as such a
         // choice, so the guesses are written again after them.
         write_bypasses(&leadership, &guesses).await?;

@@ -11,7 +11,9 @@ use crate::leader::{Entry, Leadership};
 use crate::limits::ISOLATIONS_MAX;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
-use crate::state::{Isolation, IsolationEnd, Isolations, Named, NamedCommand, State, SubscriptionGroup};
+use crate::state::{
+    Isolation, IsolationEnd, IsolationStart, Isolations, Named, NamedCommand, State, SubscriptionGroup,
+};
 
 /// Returns the change, if any, that has to be stored together with a lane's new settings.
 pub(super) async fn isolation_change(
@@ -43,8 +45,13 @@ pub(super) async fn isolation_change(
         (None, Some(lane_set)) => lane_set.start_of(name) == rule_start,
         (None, None) => !state.groups.has(name),
     };
-    let new = Isolation::new(lane.base, name, lane.rule, rule_start.unwrap_or(Isolation::HERE), is_whole);
-    let entries = present.map(|present| present.until(lane.base, now(replica))).into_iter().chain([new]);
+    let end = now(replica);
+    let start = IsolationStart {
+        physical_offset: rule_start.unwrap_or(Isolation::HERE),
+        time_ms: rule_start.is_none().then_some(end.time_ms),
+    };
+    let new = Isolation::new(lane.base, name, lane.rule, start, is_whole);
+    let entries = present.map(|present| present.until(end)).into_iter().chain([new]);
     Ok(Change::from_commands::<Isolations>(entries.map(NamedCommand::Put))?)
 }
 
@@ -53,22 +60,8 @@ pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<
     let state = replica.state();
     let present = |group: &SubscriptionGroup| state.isolations.present_of(group.lane()?.base, name);
     let Some(present) = state.groups.get(name).as_deref().and_then(present) else { return Ok(None) };
-    let commands = [NamedCommand::Put(present.until(&present.base, now(replica))), removal(&present)];
+    let commands = [NamedCommand::Put(present.until(now(replica))), removal(&present)];
     Ok(Change::from_commands::<Isolations>(commands)?)
-}
-
-/// Keeps the messages that `source` has not got so far because of its isolated lanes from `destination` too.
-pub(crate) async fn copy_isolations(
-    replica: &Replica,
-    leadership: &Leadership,
-    source: &str,
-    destination: &str,
-) -> Result<(), Error> {
-    for isolation in replica.state().isolations.of_base(source) {
-        let end = isolation.end.unwrap_or_else(|| now(replica));
-        put_isolation(replica.state(), leadership, isolation.until(destination, end)).await?;
-    }
-    Ok(())
 }
 
 impl Definition {
@@ -85,7 +78,7 @@ pub(super) async fn inherit_isolation(replica: &Arc<Replica>, isolation: Isolati
     let visible_ms = |isolation: &Isolation| isolation.end?.visible_ms;
     let since = match replica.state().isolations.get(isolation.name()) {
         Some(known) if visible_ms(&known) >= visible_ms(&isolation) => return Ok(()),
-        Some(known) => known.since,
+        Some(known) => known.start.physical_offset,
         None => Isolation::HERE,
     };
     put_isolation(replica.state(), &Leadership::current(replica)?, isolation.moved_to(since)).await

@@ -446,10 +446,11 @@ fn changes() -> Vec<(&'static str, Change)> {
         ("isolation deleted", change::<Isolations>(NamedCommand::Delete { name: "g l ".into() })),
         (
             "isolation put",
-            change::<Isolations>(NamedCommand::Put(
-                sample_isolation()
-                    .until("g", IsolationEnd { physical_offset: 9, time_ms: 7, visible_ms: Some(8) }),
-            )),
+            change::<Isolations>(NamedCommand::Put(sample_isolation().until(IsolationEnd {
+                physical_offset: 9,
+                time_ms: 7,
+                visible_ms: Some(8),
+            }))),
         ),
         (
             "level recall added",
@@ -649,7 +650,7 @@ fn sample_fence(heir: Heir) -> Fence {
 }
 
 fn sample_isolation() -> Isolation {
-    Isolation::new("g", "l", "a = 1", 4, true)
+    Isolation::new("g", "l", "a = 1", IsolationStart { physical_offset: 4, time_ms: Some(5) }, true)
 }
 
 fn pop_queue() -> PopQueue {

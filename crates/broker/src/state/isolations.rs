@@ -14,6 +14,14 @@ use super::named::{Named, NamedTable};
 /// An ended isolation waits this much longer than for the last timer, which covers delay levels and open transactions.
 const PENDING_MS_MAX: i64 = 4 * 24 * 3_600_000;
 
+/// The moment from which an expression selects messages.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct IsolationStart {
+    pub(crate) physical_offset: u64,
+    /// Unknown if the lane was isolated later than it got the expression.
+    pub(crate) time_ms: Option<i64>,
+}
+
 /// The moment at which a lane was deleted or got another expression.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct IsolationEnd {
@@ -29,12 +37,6 @@ impl IsolationEnd {
         Self { physical_offset: Isolation::HERE, time_ms, visible_ms: None }
     }
 
-    /// A delayed or transactional message is stored again when it becomes visible, so its producer's time counts too.
-    fn is_after(self, record: &RecordView<'_>) -> bool {
-        record.physical_offset().cast_unsigned() < self.physical_offset
-            || record.born_timestamp_ms() < self.time_ms
-    }
-
     /// Returns this end for messages of which the last is due at a certain time.
     pub(crate) fn with_last_due(self, due_ms: i64) -> Self {
         Self { visible_ms: Some(due_ms.max(self.time_ms).saturating_add(PENDING_MS_MAX)), ..self }
@@ -44,11 +46,10 @@ impl IsolationEnd {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Isolation {
     name: String,
-    pub(crate) base: String,
+    base: String,
     pub(crate) lane: String,
     pub(crate) text: String,
-    /// The physical offset from which the expression selects messages.
-    pub(crate) since: u64,
+    pub(crate) start: IsolationStart,
     /// True if the lane has never had a rule that was not isolated, so that it holds nothing which its base group is owed.
     pub(crate) is_whole: bool,
     /// Set if the isolation applies only to earlier messages.
@@ -66,37 +67,50 @@ impl Isolation {
     /// Stands for the physical offset of the command that stores an isolation.
     pub(crate) const HERE: u64 = u64::MAX;
 
-    pub(crate) fn new(base: &str, lane: &str, text: &str, since: u64, is_whole: bool) -> Self {
+    pub(crate) fn new(base: &str, lane: &str, text: &str, start: IsolationStart, is_whole: bool) -> Self {
         Self {
             name: name_of(base, lane),
             base: base.to_owned(),
             lane: lane.to_owned(),
             text: text.to_owned(),
-            since,
+            start,
             is_whole,
             end: None,
             rule: OnceLock::new(),
         }
     }
 
-    /// Returns an isolation with this expression, which keeps the messages before an end from a base group.
-    pub(crate) fn until(&self, base: &str, end: IsolationEnd) -> Self {
-        let name = format!("{}{} {}", name_of(base, &self.lane), self.since, end.time_ms);
-        Self { name, base: base.to_owned(), end: Some(end), ..self.clone() }
+    /// Returns what remains of this isolation after an end.
+    pub(crate) fn until(&self, end: IsolationEnd) -> Self {
+        let name =
+            format!("{}{} {}", name_of(&self.base, &self.lane), self.start.physical_offset, end.time_ms);
+        Self { name, end: Some(end), ..self.clone() }
     }
 
-    /// Returns this ended isolation for a broker group that takes over a message, and whose log has reached `since`. Only the
-    /// producer's time tells there whether a message is from before the end.
-    pub(crate) fn moved_to(&self, since: u64) -> Self {
-        Self { since, end: self.end.map(|end| IsolationEnd { physical_offset: 0, ..end }), ..self.clone() }
+    /// Returns this ended isolation for a broker group that takes over a message, and whose log has reached a physical offset. Only
+    /// the producer's time tells there whether a message is from before the end.
+    pub(crate) fn moved_to(&self, physical_offset: u64) -> Self {
+        Self {
+            start: IsolationStart { physical_offset, ..self.start },
+            end: self.end.map(|end| IsolationEnd { physical_offset: 0, ..end }),
+            ..self.clone()
+        }
+    }
+
+    /// A delayed or transactional message is stored again when it becomes visible, so after the end, its producer's time counts.
+    fn covers(&self, record: &RecordView<'_>) -> bool {
+        let position = record.physical_offset().cast_unsigned();
+        let born_ms = record.born_timestamp_ms();
+        let is_before = |end: IsolationEnd| {
+            position < end.physical_offset || self.start.time_ms <= Some(born_ms) && born_ms < end.time_ms
+        };
+        self.start.physical_offset <= position && self.end.is_none_or(is_before)
     }
 
     fn selects(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
         let rule = || self.rule.get_or_init(|| LaneRule::parse(&self.text).ok()).as_ref();
         *work += 1;
-        self.since <= record.physical_offset().cast_unsigned()
-            && self.end.is_none_or(|end| end.is_after(record))
-            && rule().is_some_and(|rule| rule.matches(&self.lane, record, work))
+        self.covers(record) && rule().is_some_and(|rule| rule.matches(&self.lane, record, work))
     }
 }
 
@@ -110,7 +124,8 @@ impl Named for Isolation {
     }
 
     fn place_at(&mut self, physical_offset: u64) {
-        let offsets = self.end.iter_mut().map(|end| &mut end.physical_offset).chain([&mut self.since]);
+        let offsets =
+            self.end.iter_mut().map(|end| &mut end.physical_offset).chain([&mut self.start.physical_offset]);
         offsets.filter(|offset| **offset == Self::HERE).for_each(|offset| *offset = physical_offset);
     }
 }
@@ -147,7 +162,7 @@ impl Isolations {
             Claim { isolation, is_running }
         };
         let mut claims: Vec<_> = self.of_base(base).into_iter().map(claim).collect();
-        claims.sort_by_key(|claim| (!claim.is_running, claim.isolation.since));
+        claims.sort_by_key(|claim| (!claim.is_running, claim.isolation.start.physical_offset));
         Claims(claims)
     }
 
@@ -155,11 +170,11 @@ impl Isolations {
     pub(crate) fn ended_for(&self, messages: &[(RecordView<'_>, i64)]) -> Vec<Isolation> {
         let fit = |isolation: Arc<Isolation>| {
             let end = isolation.end?;
-            // A message from before the lane is selected too, because it becomes visible later.
+            // The messages become visible later than their positions say.
             let anywhere = isolation.moved_to(0);
             let selected = messages.iter().filter(|(record, _)| anywhere.selects(record, &mut 0));
             let last_due_ms = selected.map(|(_, due_ms)| *due_ms).max()?;
-            Some(isolation.until(&isolation.base, end.with_last_due(last_due_ms)))
+            Some(isolation.until(end.with_last_due(last_due_ms)))
         };
         self.all().into_iter().filter_map(fit).collect()
     }

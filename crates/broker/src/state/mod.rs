@@ -158,7 +158,7 @@ pub(crate) use groups::PRIORITY_FACTOR;
 pub use groups::{GroupCommand, GroupSubscription, Groups, RetryPolicy, SubscriptionGroup};
 pub use handover::{Handover, HandoverCommand};
 pub use isolations::Isolation;
-pub(crate) use isolations::{Claims, IsolationEnd, Isolations};
+pub(crate) use isolations::{Claims, IsolationEnd, IsolationStart, Isolations};
 pub use journal::{Journal, JournalCommand, JournalEntry};
 pub use kv::{KvCommand, KvConfigTable};
 pub(crate) use lane_rule::LaneRule;

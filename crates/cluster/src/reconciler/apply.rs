@@ -287,8 +287,14 @@ async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Proble
         return Ok(());
     }
     let change = || ChangeGroup { group: record.subject.name.clone(), ..ChangeGroup::default() };
-    let isolation = matches!(Deletion::of(record), Deletion::OfIsolatedLane { .. })
-        .then(|| ChangeGroup { attributes: vec![format!("{LANE_ISOLATED}=true")], ..change() });
+    let isolation = match Deletion::of(record) {
+        Deletion::At(_) => None,
+        Deletion::OfIsolatedLane { rule, .. } => Some(ChangeGroup {
+            lane_rule: Some(rule),
+            attributes: vec![format!("{LANE_ISOLATED}=true")],
+            ..change()
+        }),
+    };
     for change in isolation.into_iter().chain([ChangeGroup { end_lane: true, ..change() }]) {
         // After any other refusal, the deletion reports the running lane.
         member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;

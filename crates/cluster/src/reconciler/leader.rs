@@ -359,7 +359,7 @@ impl Reconciler<'_> {
         let (result, mut records) = match Values::of_any(&request, recorder.now_ms(), &*brokers.node.settings)
         {
             Some(values) => {
-                self.record_values(request, values.with_isolation(member.state()), &names).await?
+                self.record_values(request, values.with_isolated_rule(member.state()), &names).await?
             }
             None => self.record_users(request, &names).await,
         };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raftmq_api::{DeleteGroup, DeleteTopic, Request};
+use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, LANE_RULE};
 use raftmq_broker::state::{Record, Scope, State, Subject, SubjectKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -13,18 +14,21 @@ use crate::node::SettingCatalog;
 pub(crate) const CREATION: &str = "creation";
 /// The same for a subject that its writer had already. It does not replace the first settings.
 pub(crate) const FURTHER_CREATION: &str = "further creation";
+/// The rule that a lane had when it was isolated. Unlike the record of the rule itself, it is not replaced by a later rule.
+const ISOLATED_RULE: &str = "isolated rule";
 const MODE_PREFIX: &str = "mode/";
 pub(crate) const DRAIN_PREFIX: &str = "drain/";
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";
 
 /// The value of a deletion.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Deletion {
     At(i64),
     /// A deletion replaces all records of its subject, so a broker group that has missed the isolation learns of it here.
     OfIsolatedLane {
         time_ms: i64,
+        rule: String,
     },
 }
 
@@ -33,9 +37,9 @@ impl Deletion {
         serde_json::from_slice(&record.value).unwrap_or(Self::At(0))
     }
 
-    pub(crate) fn time_ms(self) -> i64 {
-        let (Self::At(time_ms) | Self::OfIsolatedLane { time_ms }) = self;
-        time_ms
+    pub(crate) fn time_ms(&self) -> i64 {
+        let (Self::At(time_ms) | Self::OfIsolatedLane { time_ms, .. }) = self;
+        *time_ms
     }
 }
 
@@ -79,14 +83,22 @@ impl Values {
             .map(|(name, value)| Self::of_setting(name, &value))
     }
 
-    /// Marks the deletion of a lane that is isolated in this state.
-    pub(crate) fn with_isolation(mut self, state: &State) -> Self {
+    /// Adds a lane's rule to its isolation, and to its deletion if it is isolated. A broker group that has missed a change of the rule
+    /// would otherwise isolate an earlier one, which may select messages of production.
+    pub(crate) fn with_isolated_rule(mut self, state: &State) -> Self {
         let group = state.groups.get(&self.subject.name).filter(|_| self.subject.kind == SubjectKind::Group);
-        if group.is_some_and(|group| group.lane().is_some_and(|lane| lane.is_isolated))
-            && let [(field, value)] = &mut self.fields[..]
-            && let Some(time_ms) = value.as_i64().filter(|_| field.is_empty())
+        let Some(lane) = group.as_ref().and_then(|group| group.lane()) else { return self };
+        let value_of =
+            |name: &str| self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| value);
+        if let Some(time_ms) = value_of("").and_then(Value::as_i64).filter(|_| lane.is_isolated) {
+            let deletion = Deletion::OfIsolatedLane { time_ms, rule: lane.rule.to_owned() };
+            self.fields = vec![(String::new(), json!(deletion))];
+        } else if value_of(&format!("{ATTRIBUTE_PREFIX}{LANE_ISOLATED}")).is_some_and(|value| value == "true")
         {
-            *value = json!(Deletion::OfIsolatedLane { time_ms });
+            let new_rule =
+                value_of("lane_rule").or_else(|| value_of(&format!("{ATTRIBUTE_PREFIX}{LANE_RULE}")));
+            let rule = new_rule.cloned().unwrap_or_else(|| lane.rule.into());
+            self.fields.push((ISOLATED_RULE.to_owned(), rule));
         }
         self
     }
@@ -156,7 +168,7 @@ pub(crate) fn request_for(records: &[Arc<Record>], has_attribute: impl Fn(&str) 
         } else if let Some(id) = record.field.strip_prefix(DRAIN_PREFIX) {
             (if value.as_bool()? { "drain" } else { "undrain" }, id.to_owned())
         } else {
-            parameters[&record.field] = value;
+            parameters[if record.field == ISOLATED_RULE { "lane_rule" } else { &record.field }] = value;
             continue;
         };
         parameters.as_object_mut()?.entry(list).or_insert(json!([])).as_array_mut()?.push(item.into());
@@ -167,6 +179,9 @@ pub(crate) fn request_for(records: &[Arc<Record>], has_attribute: impl Fn(&str) 
 #[cfg(test)]
 mod tests {
     use raftmq_api::{ChangeGroup, ChangeTopic, CreateTopic, RequestMode, SetRequestMode};
+    use raftmq_broker::state::delivery_attributes::LANE_BASE;
+    use raftmq_broker::state::{GroupCommand, SubscriptionGroup};
+    use raftmq_raft::Table;
 
     use super::*;
 
@@ -193,5 +208,23 @@ mod tests {
         };
         requests.iter().for_each(|request| assert_eq!(json!(round_trip(request, true)), json!(request)));
         assert_eq!(round_trip(&requests[0], false).parameters()["attributes"], json!(["retention.ms=5"]));
+    }
+
+    #[test]
+    fn isolation_and_deletion_of_a_lane_carry_its_rule() {
+        let state = State::default();
+        let mut lane = SubscriptionGroup::new("L");
+        let attributes = [(LANE_BASE, "G"), (LANE_RULE, "env = 'test'"), (LANE_ISOLATED, "true")];
+        lane.attributes.extend(attributes.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        state.groups.apply(GroupCommand::Put(lane)).unwrap();
+        let records = |request: Request| -> Vec<_> {
+            let values = Values::of(&request, 7).unwrap().with_isolated_rule(&state);
+            values.records(1, &Scope::NONE).into_iter().map(Arc::new).collect()
+        };
+        let attributes = vec![format!("{LANE_ISOLATED}=true")];
+        let isolation = records(ChangeGroup { group: "L".into(), attributes, ..Default::default() }.into());
+        assert_eq!(request_for(&isolation, |_| false).unwrap().parameters()["lane_rule"], "env = 'test'");
+        let deletion = Deletion::of(&records(DeleteGroup { group: "L".into(), broker: None }.into())[0]);
+        assert!(matches!(deletion, Deletion::OfIsolatedLane { time_ms: 7, rule } if rule == "env = 'test'"));
     }
 }

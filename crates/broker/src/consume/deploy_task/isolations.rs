@@ -33,7 +33,7 @@ impl IsolationKeeper {
             let timers = parts.timers.clone();
             let last_due_ms = parts.replica.read(move |_: &Replica| timers.last_due_ms()).await??;
             let end = end.with_last_due(last_due_ms.unwrap_or(i64::MIN));
-            return put_isolation(state, leadership, isolation.until(&isolation.base, end)).await;
+            return put_isolation(state, leadership, isolation.until(end)).await;
         };
         if parts.replica.group().clock().now_ms() < visible_ms {
             return Ok(());

@@ -79,12 +79,9 @@ impl Redelivery {
             let reader = QueueReader::new(replica, &queue.topic, queue.queue_id);
             let count =
                 retries.read_max(&queue, offsets.first().copied().unwrap_or(0), MESSAGES_PER_ENTRY_MAX);
-            let claims = claims_on(replica.state(), &queue, &recipient);
-            let choose = |record: &RecordView<'_>| match claims.on(record, &mut 0) {
-                None => choose(retries, replica, record),
-                Some(claim) if claim.owner() == Some(&recipient) => choose(retries, replica, record),
-                Some(claim) if claim.owner() == Some(&queue.group) => Choice::Keep,
-                Some(_) => Choice::Drop,
+            let guard = IsolationGuard::new(replica.state(), &queue, &recipient);
+            let choose = |record: &RecordView<'_>| {
+                guard.choice(record).unwrap_or_else(|| choose(retries, replica, record))
             };
             let mut result = Self::default();
             for offset in offsets.into_iter().take(count) {
@@ -143,14 +140,47 @@ fn holds_copies(PopQueue { group, topic, .. }: &PopQueue) -> bool {
     is_retry_queue_of(group, topic) || topic == SCHEDULE_TOPIC || *topic == dlq_topic(group)
 }
 
-/// Returns the claims that can keep the messages of a queue from a recipient. The retries of a member that is not isolated are
-/// exempt, because their originals were not claimed, although the retries may be newer than an isolation.
-fn claims_on(state: &State, queue: &PopQueue, recipient: &str) -> Claims {
-    let base = state.groups.base_of(&queue.group);
-    let is_exempt = holds_copies(queue)
-        && base == state.groups.base_of(recipient)
-        && state.isolations.present_of(&base, &queue.group).is_none();
-    if is_exempt { Claims::NONE } else { Claims::of(state, recipient) }
+/// Keeps the messages of isolated lanes in one queue from one recipient.
+enum IsolationGuard<'a> {
+    /// The queue is that of a wholly isolated lane, and the recipient is one of its relatives.
+    All {
+        has_ended: bool,
+    },
+    Claimed {
+        claims: Claims,
+        holder: &'a str,
+        recipient: &'a str,
+    },
+}
+
+impl<'a> IsolationGuard<'a> {
+    fn new(state: &State, queue: &'a PopQueue, recipient: &'a str) -> Self {
+        let holder = &queue.group;
+        let base = state.groups.base_of(holder);
+        let is_relative = base == state.groups.base_of(recipient);
+        if is_relative && holder != recipient && state.is_wholly_isolated(holder) {
+            return Self::All {
+                has_ended: state.groups.get(holder).is_some_and(|lane| lane.is_ended_lane()),
+            };
+        }
+        // The originals of these retries were not claimed, although the retries may be newer than an isolation.
+        let is_exempt =
+            is_relative && holds_copies(queue) && state.isolations.present_of(&base, holder).is_none();
+        let claims = if is_exempt { Claims::NONE } else { Claims::of(state, recipient) };
+        Self::Claimed { claims, holder, recipient }
+    }
+
+    /// Returns the decision about a message that the recipient must not get.
+    fn choice(&self, record: &RecordView<'_>) -> Option<Choice> {
+        let is_kept = match self {
+            Self::All { has_ended } => !has_ended,
+            Self::Claimed { claims, holder, recipient } => {
+                let claim = claims.on(record, &mut 0).filter(|claim| claim.owner() != Some(recipient))?;
+                claim.owner() == Some(holder)
+            }
+        };
+        Some(if is_kept { Choice::Keep } else { Choice::Drop })
+    }
 }
 
 /// Returns the attempts that the copy of a message states. Only a retry or a dead letter has used up any.

@@ -17,6 +17,8 @@ use super::*;
 use crate::tests::test_cluster::TestCluster;
 
 const TEST_RULE: &str = "TAGS = 'test'";
+/// A time after all changes of lanes.
+const LATER_MS: i64 = i64::MAX;
 
 async fn create_lane(f: &Fixture, name: &str) {
     change(f, name, &[(LANE_BASE, "G"), (LANE_RULE, TEST_RULE), (LANE_ISOLATED, "true")]).await.unwrap();
@@ -52,9 +54,8 @@ async fn copy_offsets(f: &Fixture, source: &str, destination: &str) {
     broker.copy_offsets(broker.check_offset_copy(source, destination).unwrap(), |_| true).await.unwrap();
 }
 
-/// Sends a message with the tag "test", which its producer has made this long from now.
-async fn send_test(producer: &mut Client, f: &Fixture, body: &'static str, born_in_ms: i64) {
-    let born_timestamp_ms = f.group.clock().now_ms() + born_in_ms;
+/// Sends a message with the tag "test", which its producer has made at a certain time.
+async fn send_test(producer: &mut Client, body: &'static str, born_timestamp_ms: i64) {
     let header =
         SendHeader { properties: "TAGS\u{1}test\u{2}".into(), born_timestamp_ms, ..send_header("T") };
     producer.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(body)).await;
@@ -131,12 +132,14 @@ async fn no_kind_of_replay_brings_the_messages_of_a_deleted_lane() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolation_lasts_beyond_the_end_and_covers_messages_that_were_on_their_way_at_the_deletion() {
     let (f, mut producer, mut stable) = start().await;
+    let during_lane_ms = f.group.clock().now_ms();
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-    send_test(&mut producer, &f, "after the end", 60_000).await;
+    send_test(&mut producer, "after the end", LATER_MS).await;
     end_and_delete(&f).await;
-    send_test(&mut producer, &f, "delayed", -60_000).await;
-    send_test(&mut producer, &f, "after the deletion", 60_000).await;
-    assert_eq!(stable.pull("T", 3, 0).await.0, ["after the deletion"]);
+    send_test(&mut producer, "delayed", during_lane_ms).await;
+    send_test(&mut producer, "after the deletion", LATER_MS).await;
+    send_test(&mut producer, "from before the lane", 0).await;
+    assert_eq!(stable.pull("T", 3, 0).await.0, ["after the deletion", "from before the lane"]);
     f.stop().await;
 }
 
@@ -173,9 +176,6 @@ async fn copy_of_the_base_group_takes_nothing_from_the_lane() {
     change(&f, "renamed", &[]).await.unwrap();
     copy_offsets(&f, "G", "renamed").await;
     assert_eq!((f.state.offsets.get("renamed", "T", 0), stored_in(&f, "%RETRY%renamed")), (Some(3), 0));
-    let mut renamed = Puller::push(&f, "renamed", "renamed", &[("T", "*")]).await;
-    assert_eq!(renamed.pull("T", 3, 0).await, (vec![], 3));
-    assert_eq!(renamed.pull("T", 1, 0).await.0, ["paid"]);
     change(&f, "spare", &[]).await.unwrap();
     copy_offsets(&f, "L", "spare").await;
     assert_eq!(stored_in(&f, "%RETRY%spare"), 1);
@@ -188,7 +188,7 @@ async fn copy_of_the_base_group_takes_nothing_from_the_lane() {
 async fn former_expression_stays_isolated_until_the_isolation_is_lifted() {
     let (f, mut producer, mut stable) = start().await;
     change(&f, "L", &[(LANE_RULE, "TAGS = 'trial'")]).await.unwrap();
-    send_test(&mut producer, &f, "later", 60_000).await;
+    send_test(&mut producer, "later", LATER_MS).await;
     producer.store(&["trial"]).await;
     let mut tester = Puller::push(&f, "L", "tester", &[("T", "*")]).await;
     assert_eq!(tester.pull("T", 1, 0).await.0, ["test", "trial"]);
@@ -244,9 +244,10 @@ async fn messages_from_before_an_isolated_lane_keep_their_owner() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canary_with_the_name_of_a_deleted_lane_gets_none_of_its_messages() {
     let (f, mut producer, _stable) = start().await;
+    let during_lane_ms = f.group.clock().now_ms();
     end_and_delete(&f).await;
     change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
-    send_test(&mut producer, &f, "delayed", -60_000).await;
+    send_test(&mut producer, "delayed", during_lane_ms).await;
     producer.store(&["paid"]).await;
     assert_eq!(Puller::push(&f, "L", "canary", &[("T", "*")]).await.pull("T", 1, 0).await.0, ["paid"]);
     f.stop().await;
@@ -266,7 +267,10 @@ async fn stopped_test_environment_holds_up_neither_a_canary_nor_its_own_deletion
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolation_of_a_deleted_lane_goes_with_a_delayed_message_to_another_broker_group() {
-    let (old, _, _stable) = start().await;
+    let (old, mut sender, mut stable) = start().await;
+    let during_lane_ms = old.group.clock().now_ms();
+    send_test(&mut sender, "delayed", during_lane_ms).await;
+    stable.commit("T", 4).await;
     end_and_delete(&old).await;
     let (new, mut producer) = start_with(&["test"]).await;
     let definitions = |offset| {
@@ -275,12 +279,12 @@ async fn isolation_of_a_deleted_lane_goes_with_a_delayed_message_to_another_brok
         Definition::isolations_for(&old.state, &[(RecordView::parse(&slice).unwrap(), 0)])
     };
     assert!(definitions(2).is_empty());
-    for definition in [definitions(1), definitions(1)].concat() {
+    for definition in [definitions(3), definitions(3)].concat() {
         new.broker.context.broker.consumer_groups().inherit(definition).await.unwrap();
     }
     assert_eq!(isolations(&new.broker), 1);
-    send_test(&mut producer, &new, "delayed", -60_000).await;
-    send_test(&mut producer, &new, "later", 60_000).await;
+    send_test(&mut producer, "delayed", during_lane_ms).await;
+    send_test(&mut producer, "later", LATER_MS).await;
     assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["test", "later"]);
     old.stop().await;
     new.stop().await;
@@ -349,4 +353,19 @@ async fn new_broker_group_takes_a_lane_that_an_early_consumer_has_created_as_an_
     assert_eq!(bodies(&new.client().await.pop(pop_of(32)).await), ["paid"]);
     old.stop().await;
     new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_former_expression_is_not_handed_over() {
+    let (f, mut producer, _stable) = start().await;
+    change(&f, "L", &[(LANE_RULE, "TAGS = 'trial'")]).await.unwrap();
+    send_back(&f, &mut producer, "1").await;
+    f.wait_until(|f| stored_in(f, "%RETRY%L") == 1).await;
+    forget(&f, "L").await;
+    f.wait_until(|f| {
+        f.state.offsets.get("L", "%RETRY%L", 0) == Some(1) && f.state.deferred.count_of("L") == 0
+    })
+    .await;
+    assert_eq!(stored_in(&f, "%RETRY%G"), 0);
+    f.stop().await;
 }
