@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use raftmq_message::RecordView;
 use raftmq_raft::Purpose;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,12 @@ impl Definition {
         let groups = state.groups.all().into_iter().map(Arc::unwrap_or_clone).map(Self::Group);
         let modes = state.request_modes.all().into_iter().map(Arc::unwrap_or_clone).map(Self::RequestMode);
         settings.chain(groups).chain(modes).collect()
+    }
+
+    /// Returns the isolations that have to go with these pending messages to another broker group. Each message comes with its
+    /// due time. Those of existing lanes are left out, because every broker group has them.
+    pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)]) -> Vec<Self> {
+        state.isolations.ended_for(messages).into_iter().map(Self::Isolation).collect()
     }
 }
 

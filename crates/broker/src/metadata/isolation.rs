@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use raftmq_message::RecordView;
 use raftmq_raft::{Change, Purpose};
 
-use super::inheritance::Definition;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::limits::ISOLATIONS_MAX;
@@ -62,14 +60,6 @@ pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<
     let Some(present) = state.groups.get(name).as_deref().and_then(present) else { return Ok(None) };
     let commands = [NamedCommand::Put(present.until(now(replica))), removal(&present)];
     Ok(Change::from_commands::<Isolations>(commands)?)
-}
-
-impl Definition {
-    /// Returns the isolations that have to go with these pending messages to another broker group. Each message comes with its
-    /// due time. Those of existing lanes are left out, because every broker group has them.
-    pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)]) -> Vec<Self> {
-        state.isolations.ended_for(messages).into_iter().map(Self::Isolation).collect()
-    }
 }
 
 /// Adds the isolation of another broker group, or prolongs it for later messages.

@@ -185,7 +185,8 @@ impl Deletions {
         let state = self.replica.state();
         // A device's group consists of its offsets, which may all be pending.
         let is_device = self.replica.is_device_group(name);
-        let clean_offsets = with_offsets || is_device;
+        // The retries of an isolated lane must not wait for the next consumer group with its name.
+        let clean_offsets = with_offsets || is_device || state.is_wholly_isolated(name);
         if is_device || state.groups.has(name) || clean_offsets && !state.offsets.of_group(name).is_empty() {
             tracing::info!(group = name, clean_offsets, "deleting a subscription group");
             // An offset commit that reached the log after the deletion would recreate the group. Acknowledged commits are in the log

@@ -10,6 +10,7 @@ use crate::leader::Leadership;
 use crate::metadata::{put_isolation, remove_isolation};
 use crate::queue::reader::QueueReader;
 use crate::replica::Replica;
+use crate::state::Named;
 
 #[derive(Default)]
 pub(super) struct IsolationKeeper {
@@ -32,8 +33,12 @@ impl IsolationKeeper {
         let Some(visible_ms) = end.visible_ms else {
             let timers = parts.timers.clone();
             let last_due_ms = parts.replica.read(move |_: &Replica| timers.last_due_ms()).await??;
-            let end = end.with_last_due(last_due_ms.unwrap_or(i64::MIN));
-            return put_isolation(state, leadership, isolation.until(end)).await;
+            // An operator may have lifted the isolation meanwhile.
+            if state.isolations.has(isolation.name()) {
+                let end = end.with_last_due(last_due_ms.unwrap_or(i64::MIN));
+                put_isolation(state, leadership, isolation.until(end)).await?;
+            }
+            return Ok(());
         };
         if parts.replica.group().clock().now_ms() < visible_ms {
             return Ok(());

@@ -261,7 +261,9 @@ async fn stopped_test_environment_holds_up_neither_a_canary_nor_its_own_deletion
     forget(&f, "A").await;
     send_back(&f, &mut producer, "18").await;
     drop(stable);
-    end_and_delete(&f).await;
+    forget(&f, "L").await;
+    f.broker.context.broker.delete_group(GroupDeletion { name: "L", with_offsets: false }).await.unwrap();
+    assert!(f.state.offsets.of_group("L").is_empty() && !f.state.topics.has("%RETRY%L"));
     f.stop().await;
 }
 
