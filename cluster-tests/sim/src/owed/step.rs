@@ -337,6 +337,8 @@ pub enum DeployStep {
     UseProtocol {
         protocol: Protocol,
     },
+    /// Lets all further lanes that are created with an expression be isolated.
+    UseIsolation,
     /// Replaces one consumer by a version with this filter. Only a consumer of the base group can drop the last topic.
     Start {
         client: Client,

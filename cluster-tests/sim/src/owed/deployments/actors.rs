@@ -34,6 +34,7 @@ pub(in crate::owed) struct DeploymentActors {
     unregistered: BTreeSet<Client>,
     next_heartbeat_ms: i64,
     batches: usize,
+    isolates_lanes: bool,
 }
 
 fn require(rule: Rule, holds: bool, what: impl FnOnce() -> String) -> Result<()> {
@@ -62,6 +63,7 @@ impl DeploymentActors {
             unregistered: BTreeSet::new(),
             next_heartbeat_ms: 0,
             batches: 0,
+            isolates_lanes: false,
         }
     }
 
@@ -132,6 +134,7 @@ impl DeploymentActors {
             DeployStep::UseProtocol { protocol } if self.consumers.is_empty() => {
                 self.model.protocol = protocol
             }
+            DeployStep::UseIsolation => self.isolates_lanes = true,
             DeployStep::Start { client, filter, drops_topic } if self.exists(client.group) => {
                 let drops_topic = drops_topic && client.group == BASE;
                 self.start(session, client, Version { filter, drops_topic, is_drained: false }).await?;
@@ -279,27 +282,39 @@ impl DeploymentActors {
     async fn set_rule(&mut self, session: &mut Session, lane: usize, rule: LaneRule) -> Result<()> {
         let name = session.names.group(lane);
         let lane_rule = Some(rule.text());
-        match self.model.groups.get(&lane) {
+        let is_percentage = matches!(rule, LaneRule::Percent(_));
+        let known = self.model.groups.get(&lane);
+        let is_isolated = known.map_or(self.isolates_lanes && !is_percentage, |known| known.is_isolated);
+        match known {
             None => {
                 let lane_of = Some(session.names.group(BASE));
-                let creation = CreateGroup { group: name.clone(), lane_of, lane_rule, ..Default::default() };
+                let attributes = Vec::from_iter(is_isolated.then(|| "lane.isolated=true".to_owned()));
+                let creation =
+                    CreateGroup { group: name.clone(), lane_of, lane_rule, attributes, ..Default::default() };
                 require(Rule::Refusal, session.act(creation).await?, || format!("{name} is not created"))?;
                 session.used.insert("lane.base".to_owned());
+                session.used.extend(is_isolated.then(|| "lane.isolated".to_owned()));
                 self.controller.pause(NOTICE_MS).await?;
             }
-            Some(known) if known.has_ended => {
-                let revival = ChangeGroup { group: name.clone(), lane_rule, ..Default::default() };
-                let is_refused = known.rule == Some(rule) || !session.act(revival).await?;
-                return require(Rule::Refusal, is_refused, || format!("{name} gets a rule after its end"));
+            Some(known) if known.has_ended || is_isolated && is_percentage => {
+                let request = ChangeGroup { group: name.clone(), lane_rule, ..Default::default() };
+                let is_refused = known.rule == Some(rule) || !session.act(request).await?;
+                return require(Rule::Refusal, is_refused, || {
+                    format!("the ended or isolated {name} gets {rule:?}")
+                });
             }
             Some(_) => {
                 change(session, lane, "lane.rule", ChangeGroup { lane_rule, ..Default::default() }).await?
             }
         }
+        let newest = self.model.groups.values().map(|group| group.rule_number).max().unwrap_or(0);
         let group = self.group_mut(lane);
         group.name = name;
-        group.rule = Some(rule);
-        group.has_had_percentage |= matches!(rule, LaneRule::Percent(_));
+        if group.rule.replace(rule) != Some(rule) {
+            group.rule_number = newest + 1;
+        }
+        group.is_isolated = is_isolated;
+        group.has_had_percentage |= is_percentage;
         Ok(())
     }
 

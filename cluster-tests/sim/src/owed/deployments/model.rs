@@ -29,9 +29,10 @@ const PASSED_ON: &str = "a member gets a message to which its owner does not sub
 const LIMITED: &str = "a consumer group with a limit gets a message";
 const REPLAYED: &str = "a replay concerns a message that a lane has consumed";
 const SKIPPED: &str = "a reset skips a message of a lane";
+const GIVEN_UP: &str = "an isolated lane has ended with an unconsumed message";
 pub(super) const LANE_DELETED: &str = "an ended lane is deleted";
 /// The fixed sequences have to reach these situations, or their checks would prove little.
-pub const DEPLOYMENT_SITUATIONS: [&str; 9] = [
+pub const DEPLOYMENT_SITUATIONS: [&str; 10] = [
     DEFERRED,
     DISCARDED,
     HANDED_BACK,
@@ -40,6 +41,7 @@ pub const DEPLOYMENT_SITUATIONS: [&str; 9] = [
     LIMITED,
     REPLAYED,
     SKIPPED,
+    GIVEN_UP,
     LANE_DELETED,
 ];
 
@@ -83,6 +85,9 @@ pub(super) struct Group {
     pub(super) name: String,
     /// Only a lane has a rule.
     pub(super) rule: Option<LaneRule>,
+    /// A newer rule has a higher number.
+    pub(super) rule_number: usize,
+    pub(super) is_isolated: bool,
     pub(super) has_had_percentage: bool,
     pub(super) has_ended: bool,
     pub(super) is_deleted: bool,
@@ -189,7 +194,11 @@ impl Model {
     pub(super) fn note_hand_back(&mut self) {
         let base = &self.groups[&BASE];
         for (number, message) in &mut self.messages {
-            if self.groups[&message.owner].has_ended && !message.is_retry {
+            let owner = &self.groups[&message.owner];
+            if owner.has_ended && owner.is_isolated {
+                self.situations.extend(message.is_owed().then_some(GIVEN_UP));
+                message.is_optional = true;
+            } else if owner.has_ended && !message.is_retry {
                 let mut filters = base.filters(message.topic);
                 if filters.is_empty() {
                     filters.push(base.pop_filters[message.topic]);
@@ -282,12 +291,8 @@ impl Model {
     pub(super) fn apply(&mut self, time_ms: i64, event: Event, ids: &[String]) -> Result<()> {
         match event {
             Event::Sent { message: number, topic, .. } => {
-                let mut running = self.groups.iter().filter(|(_, group)| !group.has_ended);
-                let lane = running.find(|(_, group)| {
-                    group.rule.is_some_and(|rule| rule.matches(&group.name, number, &ids[number]))
-                });
                 let is_unread = self.lacks_offsets && topic == LAST_TOPIC;
-                let owner = lane.map_or(BASE, |(index, _)| *index);
+                let owner = self.first_owner(number, &ids[number]);
                 let counts = |group: &Group| match group.rule {
                     None | Some(LaneRule::Percent(_)) => true,
                     Some(rule) => rule.matches(&group.name, number, &ids[number]),
@@ -304,7 +309,7 @@ impl Model {
                     owner,
                     is_fenced,
                     relatives: relatives.map(|(index, _)| *index).collect(),
-                    is_optional: is_unread,
+                    is_optional: is_unread || self.groups[&owner].has_ended,
                     may_repeat: is_unread,
                     ..Message::default()
                 };
@@ -331,6 +336,18 @@ impl Model {
             _ => {}
         }
         Ok(())
+    }
+
+    /// An isolated lane comes before all others, and claims its messages until it is deleted.
+    fn first_owner(&self, number: usize, id: &str) -> usize {
+        let selecting = || {
+            let selects =
+                |group: &Group| group.rule.is_some_and(|rule| rule.matches(&group.name, number, id));
+            self.groups.iter().filter(move |(_, group)| !group.is_deleted && selects(group))
+        };
+        let isolated = selecting().filter(|(_, group)| group.is_isolated);
+        let lane = isolated.min_by_key(|(_, group)| (group.has_ended, group.rule_number));
+        lane.or_else(|| selecting().find(|(_, group)| !group.has_ended)).map_or(BASE, |(index, _)| *index)
     }
 
     fn finish(&mut self, time_ms: i64, number: usize, verdict: Verdict) {
@@ -388,6 +405,8 @@ impl Model {
             && (batch.group == BASE || group.has_had_percentage);
         if group.has_ended {
             return broken(Rule::Owner, "after its end");
+        } else if batch.group != message.owner && self.groups[&message.owner].is_isolated {
+            return broken(Rule::Owner, "of an isolated lane");
         } else if message.is_skipped {
             return broken(Rule::NotOwed, "after a reset has skipped it");
         } else if batch.group != message.owner && !is_handed_back && !is_passed_on {
@@ -421,6 +440,7 @@ impl Model {
     /// Returns the number of messages that have to count as the lag of a consumer group. That of the base group is its family's.
     pub(super) fn lag_min(&self, group: usize) -> usize {
         let counts = |message: &Message| match group {
+            BASE if self.groups[&message.owner].is_isolated => false,
             // A lane keeps the retries that it has got in the owner's place, even after it has left the family.
             BASE => !message.may_have_moved() || self.groups.values().all(|other| !other.has_ended),
             _ => message.owner == group && !message.may_have_moved(),

@@ -37,6 +37,12 @@ impl Sequence {
         }
         Self { seed, names: Names::Plain, steps: dice.steps }
     }
+
+    /// Isolates the lanes of a sequence of deployments that begin with an expression.
+    pub fn with_isolated_lanes(mut self) -> Self {
+        self.steps.insert(0, Step::Deploy(DeployStep::UseIsolation));
+        self
+    }
 }
 
 impl Dice {

@@ -22,6 +22,8 @@ const FIXED_ARCHIVE_SEEDS: u64 = 16;
 const FIXED_DEPLOYMENT_SEEDS: u64 = 12;
 /// This further seed pauses a consumer group and deletes offsets.
 const RARE_DEPLOYMENT_SEED: u64 = 17;
+/// These seeds run once more with isolated lanes.
+const ISOLATION_SEEDS: [u64; 3] = [0, 3, 6];
 
 /// Runs sequences one after another, and returns what they have used.
 fn run_fixed(sequences: impl Iterator<Item = Sequence> + Send) -> BTreeSet<String> {
@@ -38,7 +40,8 @@ fn run_seeds(seeds: Range<u64>) -> BTreeSet<String> {
 fn first_sequences_agree_with_the_model_and_use_every_operation() {
     let mut used = run_fixed((0..FIXED_LITE_SEEDS).map(Sequence::of_lite_topics));
     let seeds = (0..FIXED_DEPLOYMENT_SEEDS).chain([RARE_DEPLOYMENT_SEED]);
-    let of_deployments = run_fixed(seeds.map(Sequence::of_deployments));
+    let isolated = ISOLATION_SEEDS.map(|seed| Sequence::of_deployments(seed).with_isolated_lanes());
+    let of_deployments = run_fixed(seeds.map(Sequence::of_deployments).chain(isolated));
     for situation in DEPLOYMENT_SITUATIONS {
         assert!(of_deployments.contains(situation), "no sequence has reached this situation: {situation}");
     }
