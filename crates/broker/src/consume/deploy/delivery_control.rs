@@ -121,9 +121,9 @@ impl DeliveryControl {
         if reading.kind.holds_retries_of(name, reading.topic) {
             // A consumer that does not subscribe to its retries reads this queue like any other.
             let own = own.filter(|own| own.get(reading.topic).is_some());
-            return own
-                .map(|own| self.read_policy_of_retries(name, RetryFilter::ByOrigin(own.clone())))
-                .unwrap_or_default();
+            let filter = own
+                .map(|own| RetryFilter::ByOrigin { own: own.clone(), variants: audience.variants.clone() });
+            return filter.map(|filter| self.read_policy_of_retries(name, filter)).unwrap_or_default();
         }
         if !self.is_contested(name, audience) && !self.has_lane_set(name) {
             return ReadPolicy::default();

@@ -12,7 +12,7 @@ use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
 use crate::queue::kind::QueueKind;
-use crate::state::{Owners, State};
+use crate::state::{Owners, ReaderKey, State};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +91,7 @@ pub(super) enum RetryFilter {
     /// The queue has the retries of one topic.
     OfTopic(Filter),
     /// The queue has the retries of all topics, and each has to match the subscription to its own topic.
-    ByOrigin(Arc<Subscriptions>),
+    ByOrigin { own: Arc<Subscriptions>, variants: Arc<[Arc<Subscriptions>]> },
 }
 
 /// The rules for one read besides the reader's own filter.
@@ -126,19 +126,29 @@ impl ReadPolicy {
     }
 }
 
-/// Returns true if a consumer that pulls takes a retry of a message from the topic `origin`.
+/// Returns true if a consumer that pulls takes a retry of a message from the topic `origin`. `variants` has the subscriptions of
+/// all consumers of its consumer group.
 pub(crate) fn takes_retry(
     state: &State,
     group: &str,
     own: &Subscriptions,
+    variants: &[Arc<Subscriptions>],
     origin: &str,
     record: &RecordView<'_>,
     work: &mut usize,
 ) -> bool {
     let takes = match own.filter(origin) {
         Some(filter) => filter.matches_record(record, work),
-        // Clients can name any origin. Only a topic that the consumer group has read can have been dropped.
-        None => !state.offsets.has_begun(group, origin),
+        // Clients can name any origin, so only the topics of the consumer group count. A client whose send-back has failed stores the
+        // retry on any broker group, which may have no offsets yet in a topic that a deployment adds.
+        None => {
+            !state.offsets.has_begun(group, origin)
+                && variants.iter().all(|variant| variant.get(origin).is_none())
+                && state
+                    .awaited_readers
+                    .since(ReaderKey { group, topic: origin, broadcaster: None })
+                    .is_none()
+        }
     };
     // A retry does not tell whether its message was read through a light queue or among dead letters.
     let hides_origin =
@@ -203,9 +213,11 @@ impl MessageClassifier<'_> {
         let Some((retries, otherwise)) = &self.read_policy.retries else { return Verdict::Take };
         let takes = match retries {
             RetryFilter::OfTopic(filter) => filter.matches_record(&record, work),
-            RetryFilter::ByOrigin(own) => record
-                .property(names::RETRY_TOPIC)
-                .is_none_or(|origin| takes_retry(self.state, self.group, own, origin, &record, work)),
+            RetryFilter::ByOrigin { own, variants } => {
+                record.property(names::RETRY_TOPIC).is_none_or(|origin| {
+                    takes_retry(self.state, self.group, own, variants, origin, &record, work)
+                })
+            }
         };
         if takes { Verdict::Take } else { *otherwise }
     }

@@ -99,6 +99,7 @@ impl Takers {
                             replica.state(),
                             &self.group,
                             own,
+                            &self.variants,
                             origin_topic(record),
                             record,
                             &mut 0,

@@ -555,3 +555,19 @@ async fn reader_of_a_light_queue_waits_after_a_rollback_if_its_group_cannot_be_c
     assert_eq!(new.collect(QUEUE, 0, 1).await, ["refund"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_an_added_topic_waits_for_its_subscribers_on_a_broker_group_without_offsets_in_it() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "*")]).await;
+    let mut new = Puller::push(&f, "G", "new", &[("T", "*"), ("Added", "*")]).await;
+    // A client sends this by itself if the broker group of the message does not take it back.
+    let header = SendHeader { properties: "RETRY_TOPIC\u{1}Added\u{2}".into(), ..send_header("%RETRY%G") };
+    producer.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
+    f.wait_until(|f| f.broker.context.broker.queues().offset_bounds("%RETRY%G", 0).1 == 1).await;
+    assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec![], 1));
+    old.commit("%RETRY%G", 1).await;
+    drop(old);
+    assert_eq!(new.collect("%RETRY%G", 1, 1).await, ["failed"]);
+    f.stop().await;
+}
