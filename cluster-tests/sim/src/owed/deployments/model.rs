@@ -394,15 +394,6 @@ impl Model {
                 .broken(format!("{name} gets {number}, which was not acknowledged"))
                 .into());
         };
-        // The claim of a running isolated lane comes before that of an ended one.
-        let owner = &self.groups[&message.owner];
-        if owner.is_isolated
-            && owner.has_ended
-            && group.is_isolated
-            && message.relatives.contains(&batch.group)
-        {
-            message.owner = batch.group;
-        }
         let broken =
             |rule: Rule, why| Err(rule.broken(format!("{name} gets {number} {why}: {message:?}")).into());
         let is_handed_back = batch.group == BASE && self.groups[&message.owner].has_ended;
