@@ -120,6 +120,8 @@ fn isolated_lane_keeps_its_messages_from_the_base_group_on_an_added_broker_group
         cluster.succeed(1, command);
     }
     assert!(cluster.succeed(1, "group show ledger").contains("env>0 (isolated)"));
+    let (status, text) = cluster.run(1, "dlq resend trial --all --yes");
+    assert!(status != 0 && text.contains("an isolated lane that has ended"), "{text}");
     let received = cluster.succeed(1, "receive Sales --group ledger");
     assert!(received.contains("real") && !received.contains("fake"), "{received}");
 }

@@ -104,6 +104,36 @@ fn returning_broker_group_learns_from_the_deletion_of_a_lane_that_it_was_isolate
 }
 
 #[test]
+fn canary_that_has_taken_the_name_of_an_isolated_lane_gets_no_test_message_on_a_returning_broker_group() {
+    let mut cluster = with_older_backup();
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-b");
+    cluster.succeed(1, "group create ledger");
+    cluster
+        .succeed(1, "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true");
+    cluster.succeed(1, "send Sales fake --property env=1");
+    cluster.kill(4);
+    let (status, text) = cluster.run(1, "group change trial --attribute lane.isolated=false");
+    assert!(status != 0 && text.contains("cannot lift the isolation of trial, because broker-b"), "{text}");
+    cluster.run(1, "group change trial --end-lane --yes");
+    wait_until("the deletion", || {
+        cluster.run(1, "group delete trial --yes");
+        !cluster.succeed(1, "group list").contains("trial")
+    });
+    cluster.run(1, "group create trial --lane-of ledger --lane-rule 100%");
+    cluster.start(&[4]);
+    cluster.run(1, "group create later");
+    wait_until("the changes on broker-b", || {
+        cluster.json(1, "group show later")["brokers"] == json!(["broker-a", "broker-b"])
+    });
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    wait_until("the canary on broker-b", || cluster.run(4, "group show trial --json").1.contains("100%"));
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "send Sales real");
+    let received = cluster.succeed(1, "receive Sales --group trial");
+    assert!(received.contains("real") && !received.contains("fake"), "{received}");
+}
+
+#[test]
 fn returning_broker_group_expires_nothing_before_it_knows_the_present_retention() {
     let mut cluster = with_older_backup();
     cluster.succeed(1, "topic create Short --queues 1 --attribute retention.ms=1000");

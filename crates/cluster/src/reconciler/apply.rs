@@ -277,17 +277,22 @@ fn running_lane_base(member: &Member, subject: &Subject) -> Option<String> {
 }
 
 /// The deletion of a lane has replaced the records of its isolation and its end, which are due even if the lane's data is spared. An ended lane
-/// cannot start again, so one that was created anew since goes on instead.
+/// cannot start again, so one that was created anew since goes on instead, unless it is a canary, which would get isolated messages.
 async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Problem> {
     let base = running_lane_base(member, &record.subject).filter(|_| is_deletion(record));
-    if base.is_none()
-        || later_lane(member, record).is_some_and(|new| new.lane_of == base)
-        || is_overridden(member, record)
-    {
+    if base.is_none() || is_overridden(member, record) {
+        return Ok(());
+    }
+    let deletion = Deletion::of(record);
+    let own = member.state().groups.get(&record.subject.name);
+    let is_isolated = matches!(deletion, Deletion::OfIsolatedLane { .. })
+        || own.is_some_and(|own| own.lane().is_some_and(|lane| lane.is_isolated));
+    let goes_on = |new: CreateGroup| new.lane_of == base && (!is_isolated || isolates(&new));
+    if later_lane(member, record).is_some_and(goes_on) {
         return Ok(());
     }
     let change = || ChangeGroup { group: record.subject.name.clone(), ..ChangeGroup::default() };
-    let isolation = match Deletion::of(record) {
+    let isolation = match deletion {
         Deletion::At(_) => None,
         Deletion::OfIsolatedLane { rule, .. } => Some(ChangeGroup {
             lane_rule: Some(rule),
@@ -300,6 +305,11 @@ async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Proble
         member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
     }
     Ok(())
+}
+
+fn isolates(new: &CreateGroup) -> bool {
+    let mut attributes = new.attributes.iter().filter_map(|text| text.split_once('='));
+    attributes.any(|(name, value)| name.trim() == LANE_ISOLATED && value.trim() == "true")
 }
 
 fn is_overridden(member: &Member, record: &Record) -> bool {

@@ -1,4 +1,4 @@
-//! Checks the creation and the end of a lane, a copy or deletion of offsets, and the id of a consumer to drain, against the whole cluster. Clients
+//! Checks changes of lanes, a copy or deletion of offsets, and the id of a consumer to drain, against the whole cluster. Clients
 //! reach only the broker groups that they use, so no single one knows all consumers, or whether a name is taken or misspelled.
 
 use raftmq_api::text::quoted;
@@ -6,6 +6,7 @@ use raftmq_api::tr;
 use raftmq_api::{
     ChangeGroup, CopyOffsets, CreateGroup, DeleteOffsets, GetGroup, Group, Problem, ProblemKind,
 };
+use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
 use raftmq_cluster::call::Call;
 use raftmq_cluster::fan_out::FanOut;
 
@@ -62,6 +63,33 @@ pub(super) async fn check_end(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Res
         }
         None => Ok(()),
     }
+}
+
+/// Refuses to lift an isolation while a broker group is away. If the lane were isolated again before its return, that broker group
+/// would see no change, and would keep the former expressions.
+pub(super) async fn check_lifting(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
+    let lifts = |text: &String| {
+        text.split_once('=')
+            .is_some_and(|(name, value)| name.trim() == LANE_ISOLATED && value.trim() != "true")
+    };
+    if change.broker.is_some() || !change.attributes.iter().any(lifts) {
+        return Ok(());
+    }
+    for broker in fan_out.directory.select(None)? {
+        let show = Call::of(GetGroup { group: change.group.clone() });
+        if let Err(problem) = fan_out.execute::<Group>(Some(broker), show).await
+            && problem.kind != ProblemKind::NotFound
+        {
+            let group = &change.group;
+            return Err(ProblemKind::Refused.with(tr!(
+                "answer-lane-lifting-needs-all",
+                group,
+                broker,
+                problem
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to drain a consumer that no broker group knows, because its id is probably misspelled.

@@ -218,6 +218,9 @@ impl LocalMember {
     pub(super) async fn open_retry_topic(&self, group: &str) -> Result<(), Problem> {
         let group = self.existing_group(group)?;
         self.check_resends_are_stored()?;
+        if group.lane().is_some_and(|lane| lane.has_ended && lane.is_isolated) {
+            return Err(ProblemKind::Refused.with(tr!("answer-lane-takes-no-resend", group = group.name)));
+        }
         if group.lite().is_none() {
             self.broker().consumer_groups().create_retry_topic(&group.name).await.map_err(problem_of)?;
         }
