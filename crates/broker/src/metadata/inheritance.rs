@@ -38,9 +38,9 @@ impl Definition {
     }
 
     /// Returns the isolations that have to go with these pending messages to another broker group. Each message comes with its
-    /// due time. Those of existing lanes are left out, because every broker group has them.
-    pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)]) -> Vec<Self> {
-        state.isolations.ended_for(messages).into_iter().map(Self::Isolation).collect()
+    /// due time. Those of existing lanes are included, because the other broker group may be younger than a message.
+    pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)], now_ms: i64) -> Vec<Self> {
+        state.isolations.for_pending(messages, now_ms).into_iter().map(Self::Isolation).collect()
     }
 }
 

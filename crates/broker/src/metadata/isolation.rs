@@ -9,9 +9,7 @@ use crate::leader::{Entry, Leadership};
 use crate::limits::ISOLATIONS_MAX;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
-use crate::state::{
-    Isolation, IsolationEnd, IsolationStart, Isolations, Named, NamedCommand, State, SubscriptionGroup,
-};
+use crate::state::{Isolation, IsolationEnd, IsolationStart, Isolations, Named, NamedCommand, State};
 
 /// Returns the change, if any, that has to be stored together with a lane's new settings.
 pub(super) async fn isolation_change(
@@ -30,12 +28,16 @@ pub(super) async fn isolation_change(
         }
         return Ok(Some(Change::new::<Isolations>(&removal(&present))?));
     }
-    if present.as_ref().is_some_and(|present| present.text == lane.rule) {
-        return Ok(None);
+    let lane_set = state.lanes.lane_set_of(name);
+    let lane_end = lane_set.as_ref().and_then(|lane_set| lane_set.end_of(name));
+    let yields_from = lane.has_ended.then(|| lane_end.unwrap_or(Isolation::HERE));
+    if let Some(present) = present.as_ref().filter(|present| present.rule.text() == lane.rule) {
+        let is_ending = lane.has_ended && present.yields_from.is_none();
+        let ended = is_ending.then(|| Isolation::clone(present).yielding_from(yields_from));
+        return Ok(Change::from_commands::<Isolations>(ended.map(NamedCommand::Put))?);
     }
     replica.require_feature_level(Isolation::FEATURE_LEVEL, "an isolated lane").await?;
     check_room(state)?;
-    let lane_set = state.lanes.lane_set_of(name);
     // A lane that is isolated later keeps the messages that its expression has selected already.
     let rule_start = lane_set.as_ref().and_then(|lane_set| lane_set.start_of_last_rule(name, lane.rule));
     let is_whole = match (&present, lane_set) {
@@ -48,16 +50,14 @@ pub(super) async fn isolation_change(
         physical_offset: rule_start.unwrap_or(Isolation::HERE),
         time_ms: rule_start.is_none().then_some(end.time_ms),
     };
-    let new = Isolation::new(lane.base, name, lane.rule, start, is_whole);
+    let new = Isolation::new(lane.base, name, lane.rule, start, is_whole).yielding_from(yields_from);
     let entries = present.map(|present| present.until(end)).into_iter().chain([new]);
     Ok(Change::from_commands::<Isolations>(entries.map(NamedCommand::Put))?)
 }
 
 /// Returns the change, if any, that has to be stored together with the deletion of a consumer group.
 pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<Option<Change>, Error> {
-    let state = replica.state();
-    let present = |group: &SubscriptionGroup| state.isolations.present_of(group.lane()?.base, name);
-    let Some(present) = state.groups.get(name).as_deref().and_then(present) else { return Ok(None) };
+    let Some(present) = replica.state().isolation_of(name) else { return Ok(None) };
     let commands = [NamedCommand::Put(present.until(now(replica))), removal(&present)];
     Ok(Change::from_commands::<Isolations>(commands)?)
 }
@@ -65,13 +65,12 @@ pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<
 /// Adds the isolation of another broker group, or prolongs it for later messages.
 pub(super) async fn inherit_isolation(replica: &Arc<Replica>, isolation: Isolation) -> Result<(), Error> {
     replica.require_feature_level(Isolation::FEATURE_LEVEL, "an isolated lane").await?;
-    let visible_ms = |isolation: &Isolation| isolation.end?.visible_ms;
-    let since = match replica.state().isolations.get(isolation.name()) {
-        Some(known) if visible_ms(&known) >= visible_ms(&isolation) => return Ok(()),
-        Some(known) => known.start.physical_offset,
-        None => Isolation::HERE,
+    let isolation = match replica.state().isolations.get(isolation.name()) {
+        Some(known) => known.prolonged_for(&isolation),
+        None => Some(isolation.moved_to(Isolation::HERE)),
     };
-    put_isolation(replica.state(), &Leadership::current(replica)?, isolation.moved_to(since)).await
+    let Some(isolation) = isolation else { return Ok(()) };
+    put_isolation(replica.state(), &Leadership::current(replica)?, isolation).await
 }
 
 pub(crate) async fn put_isolation(

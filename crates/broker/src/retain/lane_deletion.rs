@@ -19,10 +19,7 @@ pub(crate) async fn check_deletion<C: Connection>(
     let lane_set = state.lanes.lane_set_of(name);
     let group = state.groups.get(name);
     let Some(lane) = group.as_ref().and_then(|group| group.lane()) else {
-        return match lane_set
-            .as_ref()
-            .and_then(|lane_set| lane_set.lanes().find(|lane| lane_set.end_of(lane).is_none()))
-        {
+        return match lane_set.as_ref().and_then(|lane_set| lane_set.running_lanes().next()) {
             Some(lane) => Err(Error::ChangeRejected(format!(
                 "cannot delete the consumer group, because {name} has the lane {lane}: end that lane first"
             ))),

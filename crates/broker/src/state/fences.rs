@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-use super::lane_rule::LaneRule;
+use super::lane_rule::StoredRule;
 use super::named::{Named, NamedTable};
 
 /// Says who gets the messages that the rule of a fence has selected.
@@ -31,10 +31,8 @@ pub(crate) struct Fence {
     pub(crate) lane: String,
     /// The part of the log in which the rule has applied.
     pub(crate) physical_offsets: Range<u64>,
-    text: String,
+    rule: StoredRule,
     pub(crate) heir: Heir,
-    #[serde(skip)]
-    rule: OnceLock<Option<LaneRule>>,
 }
 
 impl Fence {
@@ -45,18 +43,16 @@ impl Fence {
             topic: topic.to_owned(),
             lane: rule.lane.to_owned(),
             physical_offsets: rule.physical_offsets.clone(),
-            text: rule.text.to_owned(),
+            rule: StoredRule::new(rule.text),
             heir,
-            rule: OnceLock::new(),
         }
     }
 
     /// Returns true if the rule has selected a message before that of `owner` was tried.
     pub(super) fn precedes(&self, owner: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
-        let rule = || self.rule.get_or_init(|| LaneRule::parse(&self.text).ok()).as_ref();
         self.physical_offsets.contains(&record.physical_offset().cast_unsigned())
             && (owner == self.base || self.lane.as_str() <= owner)
-            && rule().is_some_and(|rule| rule.matches(&self.lane, record, work))
+            && self.rule.matches(&self.lane, record, work)
     }
 
     /// Returns the consumer group, if any, that gets a message which the rule has selected.

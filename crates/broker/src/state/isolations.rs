@@ -1,13 +1,13 @@
 //! The table of isolations. An *isolation* is the expression of an isolated lane, such as that of a test environment. No other
 //! member of the lane set gets a message that it has selected, whatever becomes of the lane.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-use super::lane_rule::LaneRule;
+use super::lane_rule::StoredRule;
 use super::lanes::LaneSet;
 use super::named::{Named, NamedTable};
 
@@ -23,7 +23,7 @@ pub(crate) struct IsolationStart {
 }
 
 /// The moment at which a lane was deleted or got another expression.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IsolationEnd {
     pub(crate) physical_offset: u64,
     pub(crate) time_ms: i64,
@@ -48,14 +48,14 @@ pub struct Isolation {
     name: String,
     base: String,
     pub(crate) lane: String,
-    pub(crate) text: String,
+    pub(crate) rule: StoredRule,
     pub(crate) start: IsolationStart,
+    /// The physical offset from which the expression is no longer that of a running lane, and gives way to those that are.
+    pub(crate) yields_from: Option<u64>,
     /// True if the lane has never had a rule that was not isolated, so that it holds nothing which its base group is owed.
     pub(crate) is_whole: bool,
     /// Set if the isolation applies only to earlier messages.
     pub(crate) end: Option<IsolationEnd>,
-    #[serde(skip)]
-    rule: OnceLock<Option<LaneRule>>,
 }
 
 /// Returns the name of a lane's present isolation, with which the names of its earlier ones begin.
@@ -72,19 +72,32 @@ impl Isolation {
             name: name_of(base, lane),
             base: base.to_owned(),
             lane: lane.to_owned(),
-            text: text.to_owned(),
+            rule: StoredRule::new(text),
             start,
+            yields_from: None,
             is_whole,
             end: None,
-            rule: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn yielding_from(self, yields_from: Option<u64>) -> Self {
+        Self { yields_from, ..self }
+    }
+
+    /// Returns this ended isolation with an end that is as late as that of another one, or `None` if it is already.
+    pub(crate) fn prolonged_for(&self, other: &Self) -> Option<Self> {
+        let (own, other) = self.end.zip(other.end)?;
+        let time_ms = own.time_ms.max(other.time_ms);
+        let end = IsolationEnd { time_ms, visible_ms: own.visible_ms.max(other.visible_ms), ..own };
+        (end != own).then(|| Self { end: Some(end), ..self.clone() })
     }
 
     /// Returns what remains of this isolation after an end.
     pub(crate) fn until(&self, end: IsolationEnd) -> Self {
-        let name =
-            format!("{}{} {}", name_of(&self.base, &self.lane), self.start.physical_offset, end.time_ms);
-        Self { name, end: Some(end), ..self.clone() }
+        let IsolationStart { physical_offset, time_ms } = self.start;
+        let name = format!("{}{physical_offset} {}", name_of(&self.base, &self.lane), time_ms.unwrap_or(0));
+        let yields_from = self.yields_from.or(Some(end.physical_offset));
+        Self { name, yields_from, end: Some(end), ..self.clone() }
     }
 
     /// Returns this ended isolation for a broker group that takes over a message, and whose log has reached a physical offset. Only
@@ -92,6 +105,7 @@ impl Isolation {
     pub(crate) fn moved_to(&self, physical_offset: u64) -> Self {
         Self {
             start: IsolationStart { physical_offset, ..self.start },
+            yields_from: Some(0),
             end: self.end.map(|end| IsolationEnd { physical_offset: 0, ..end }),
             ..self.clone()
         }
@@ -108,9 +122,8 @@ impl Isolation {
     }
 
     fn selects(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
-        let rule = || self.rule.get_or_init(|| LaneRule::parse(&self.text).ok()).as_ref();
         *work += 1;
-        self.covers(record) && rule().is_some_and(|rule| rule.matches(&self.lane, record, work))
+        self.covers(record) && self.rule.matches(&self.lane, record, work)
     }
 }
 
@@ -124,8 +137,8 @@ impl Named for Isolation {
     }
 
     fn place_at(&mut self, physical_offset: u64) {
-        let offsets =
-            self.end.iter_mut().map(|end| &mut end.physical_offset).chain([&mut self.start.physical_offset]);
+        let ends = self.end.iter_mut().map(|end| &mut end.physical_offset).chain(&mut self.yields_from);
+        let offsets = ends.chain([&mut self.start.physical_offset]);
         offsets.filter(|offset| **offset == Self::HERE).for_each(|offset| *offset = physical_offset);
     }
 }
@@ -162,16 +175,17 @@ impl Isolations {
             Claim { isolation, is_running }
         };
         let mut claims: Vec<_> = self.of_base(base).into_iter().map(claim).collect();
-        claims.sort_by_key(|claim| (!claim.is_running, claim.isolation.start.physical_offset));
+        claims.sort_by_key(|claim| claim.isolation.start.physical_offset);
         Claims(claims)
     }
 
-    /// Returns the ended isolations that select any of these pending messages, each fit for the last of their due times.
-    pub(crate) fn ended_for(&self, messages: &[(RecordView<'_>, i64)]) -> Vec<Isolation> {
+    /// Returns the isolations that select any of these pending messages, each fit for the last of their due times. The copy of a
+    /// present isolation ends now, because every broker group has its own for later messages.
+    pub(crate) fn for_pending(&self, messages: &[(RecordView<'_>, i64)], now_ms: i64) -> Vec<Isolation> {
         let fit = |isolation: Arc<Isolation>| {
-            let end = isolation.end?;
+            let end = isolation.end.unwrap_or(IsolationEnd::here(now_ms));
             // The messages become visible later than their positions say.
-            let anywhere = isolation.moved_to(0);
+            let anywhere = isolation.until(end).moved_to(0);
             let selected = messages.iter().filter(|(record, _)| anywhere.selects(record, &mut 0));
             let last_due_ms = selected.map(|(_, due_ms)| *due_ms).max()?;
             Some(isolation.until(end.with_last_due(last_due_ms)))
@@ -194,8 +208,7 @@ impl Claim {
     }
 }
 
-/// The claims in one lane set, in the order in which they are tried. Those of running lanes come first, so that a new test
-/// environment can have the expression of an ended one. Among them, the oldest comes first.
+/// The claims in one lane set, oldest first.
 #[derive(Clone, Default)]
 pub(crate) struct Claims(Vec<Claim>);
 
@@ -206,8 +219,14 @@ impl Claims {
         self.0.is_empty()
     }
 
-    /// Returns the claim on a message, if it has one. Adds the estimated CPU cost to `work`.
+    /// Returns the claim on a message, if it has one. The oldest expression that a running lane had when the message was stored comes
+    /// first, and then the newest other one. So a new test environment can have the expression of an ended one, but gets none of its
+    /// messages. Adds the estimated CPU cost to `work`.
     pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<&Claim> {
-        self.0.iter().find(|claim| claim.isolation.selects(record, work))
+        let position = record.physical_offset().cast_unsigned();
+        let yields = |claim: &&Claim| claim.isolation.yields_from.is_some_and(|from| from <= position);
+        let mut in_order =
+            self.0.iter().filter(|claim| !yields(claim)).chain(self.0.iter().rev().filter(yields));
+        in_order.find(|claim| claim.isolation.selects(record, work))
     }
 }

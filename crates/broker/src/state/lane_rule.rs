@@ -1,10 +1,11 @@
 //! [`LaneRule`]: the test that chooses the messages of a lane.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use raftmq_filter::Expression;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
+use serde::{Deserialize, Serialize};
 
 /// A percentage has two decimals, so keys are spread over this many buckets.
 const BUCKETS: u64 = 10_000;
@@ -49,6 +50,30 @@ impl LaneRule {
                 bucket_of(lane, record) < *buckets
             }
         }
+    }
+}
+
+/// The text of a rule in a table, which is parsed when it is first needed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StoredRule {
+    text: String,
+    #[serde(skip)]
+    parsed: OnceLock<Option<LaneRule>>,
+}
+
+impl StoredRule {
+    pub(super) fn new(text: &str) -> Self {
+        Self { text: text.to_owned(), parsed: OnceLock::new() }
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Like [`LaneRule::matches`]. An invalid rule matches nothing.
+    pub(super) fn matches(&self, lane: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
+        let parsed = self.parsed.get_or_init(|| LaneRule::parse(&self.text).ok());
+        parsed.as_ref().is_some_and(|rule| rule.matches(lane, record, work))
     }
 }
 

@@ -66,7 +66,7 @@ impl LaneSet {
     }
 
     pub(crate) fn running_lanes(&self) -> impl Iterator<Item = &str> {
-        self.lanes().filter(|lane| self.end_of(lane).is_none())
+        self.lanes().filter(|lane| self.is_running(lane))
     }
 
     pub(super) fn is_running(&self, lane: &str) -> bool {

@@ -350,10 +350,14 @@ impl State {
         })
     }
 
+    /// Returns the present isolation of a consumer group, if that is an isolated lane.
+    pub(crate) fn isolation_of(&self, lane: &str) -> Option<Arc<Isolation>> {
+        self.isolations.present_of(self.groups.get(lane)?.lane()?.base, lane)
+    }
+
     /// Returns true for a lane that has been isolated from its start, and so holds no message that its base group is owed.
     pub fn is_wholly_isolated(&self, lane: &str) -> bool {
-        let present = |group: &SubscriptionGroup| self.isolations.present_of(group.lane()?.base, lane);
-        self.groups.get(lane).as_deref().and_then(present).is_some_and(|present| present.is_whole)
+        self.isolation_of(lane).is_some_and(|present| present.is_whole)
     }
 
     /// Returns the number of entries in [`RecentDeletions`].

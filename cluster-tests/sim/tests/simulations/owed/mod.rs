@@ -23,7 +23,7 @@ const FIXED_DEPLOYMENT_SEEDS: u64 = 12;
 /// This further seed pauses a consumer group and deletes offsets.
 const RARE_DEPLOYMENT_SEED: u64 = 17;
 /// These seeds run once more with isolated lanes.
-const ISOLATION_SEEDS: [u64; 3] = [1, 2, 12];
+const ISOLATION_SEEDS: [u64; 4] = [1, 2, 12, 127];
 
 /// Runs sequences one after another, and returns what they have used.
 fn run_fixed(sequences: impl Iterator<Item = Sequence> + Send) -> BTreeSet<String> {

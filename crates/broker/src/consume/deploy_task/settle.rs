@@ -64,8 +64,7 @@ impl Settlements {
         holder: &str,
     ) -> Result<bool, Error> {
         let state = parts.replica.state();
-        let settings = state.groups.get(holder);
-        let base = settings.as_ref().and_then(|settings| settings.lane()).map_or(holder, |lane| lane.base);
+        let base = &state.groups.base_of(holder);
         let takers = Takers::of(parts, base);
         // After an error, nothing is remembered.
         let mut earlier = self.0.remove(holder).unwrap_or_default();

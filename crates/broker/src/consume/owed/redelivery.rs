@@ -156,16 +156,14 @@ enum IsolationGuard<'a> {
 impl<'a> IsolationGuard<'a> {
     fn new(state: &State, queue: &'a PopQueue, recipient: &'a str) -> Self {
         let holder = &queue.group;
-        let base = state.groups.base_of(holder);
-        let is_relative = base == state.groups.base_of(recipient);
+        let is_relative = state.groups.base_of(holder) == state.groups.base_of(recipient);
         if is_relative && holder != recipient && state.is_wholly_isolated(holder) {
             return Self::All {
                 has_ended: state.groups.get(holder).is_some_and(|lane| lane.is_ended_lane()),
             };
         }
         // The originals of these retries were not claimed, although the retries may be newer than an isolation.
-        let is_exempt =
-            is_relative && holds_copies(queue) && state.isolations.present_of(&base, holder).is_none();
+        let is_exempt = is_relative && holds_copies(queue) && state.isolation_of(holder).is_none();
         let claims = if is_exempt { Claims::NONE } else { Claims::of(state, recipient) };
         Self::Claimed { claims, holder, recipient }
     }

@@ -157,6 +157,35 @@ async fn isolated_lane_comes_before_a_canary_and_before_an_ended_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolated_lane_follows_an_older_one_only_from_its_end_on() {
+    let (f, mut producer, mut stable) = start().await;
+    create_lane(&f, "M").await;
+    send_test(&mut producer, "for L", LATER_MS).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    send_test(&mut producer, "for M", LATER_MS).await;
+    assert_eq!(Puller::push(&f, "M", "M", &[("T", "*")]).await.pull("T", 3, 0).await.0, ["for M"]);
+    stable.commit("T", 5).await;
+    end_and_delete(&f).await;
+    let f = f.restart().await;
+    assert_eq!(Puller::push(&f, "M", "M", &[("T", "*")]).await.pull("T", 3, 0).await.0, ["for M"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lane_that_is_isolated_after_its_end_takes_no_later_message_from_a_running_one() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    change(&f, "G", &[]).await.unwrap();
+    let _stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, TEST_RULE)]).await.unwrap();
+    create_lane(&f, "M").await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    producer.store(&["test"]).await;
+    change(&f, "L", &[(LANE_ISOLATED, "true")]).await.unwrap();
+    assert_eq!(Puller::push(&f, "M", "M", &[("T", "*")]).await.pull("T", 1, 0).await.0, ["test"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broadcasting_consumer_and_reader_of_a_light_queue_get_no_test_message() {
     let (f, mut producer, _stable) = start().await;
     let mut screen = broadcaster(&f, "G").await;
@@ -267,6 +296,35 @@ async fn stopped_test_environment_holds_up_neither_a_canary_nor_its_own_deletion
     f.stop().await;
 }
 
+/// Passes on the isolations that would go with a delayed message like the one at this offset.
+async fn hand_over(old: &Fixture, new: &Fixture, offset: u64) {
+    let slice = QueueReader::new(&old.broker.context.replica, "T", 0).message_at(offset).unwrap().unwrap();
+    let messages = [(RecordView::parse(&slice).unwrap(), 0)];
+    for definition in Definition::isolations_for(&old.state, &messages, old.group.clock().now_ms()) {
+        new.broker.context.broker.consumer_groups().inherit(definition).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delayed_message_that_has_moved_to_a_younger_broker_group_stays_isolated_after_the_deletion() {
+    let (old, mut sender, _stable) = start().await;
+    let born_ms = old.group.clock().now_ms();
+    send_test(&mut sender, "delayed", born_ms).await;
+    let (new, mut producer, mut stable) = start().await;
+    for _ in 0..2 {
+        hand_over(&old, &new, 3).await;
+        producer.store(&["paid"]).await;
+    }
+    assert_eq!(isolations(&new.broker), 2);
+    stable.commit("T", 5).await;
+    end_and_delete(&new).await;
+    send_test(&mut producer, "delayed", born_ms).await;
+    send_test(&mut producer, "later", LATER_MS).await;
+    assert_eq!(stable.pull("T", 5, 0).await.0, ["later"]);
+    old.stop().await;
+    new.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolation_of_a_deleted_lane_goes_with_a_delayed_message_to_another_broker_group() {
     let (old, mut sender, mut stable) = start().await;
@@ -275,16 +333,10 @@ async fn isolation_of_a_deleted_lane_goes_with_a_delayed_message_to_another_brok
     stable.commit("T", 4).await;
     end_and_delete(&old).await;
     let (new, mut producer) = start_with(&["test"]).await;
-    let definitions = |offset| {
-        let slice =
-            QueueReader::new(&old.broker.context.replica, "T", 0).message_at(offset).unwrap().unwrap();
-        Definition::isolations_for(&old.state, &[(RecordView::parse(&slice).unwrap(), 0)])
-    };
-    assert!(definitions(2).is_empty());
-    for definition in [definitions(3), definitions(3)].concat() {
-        new.broker.context.broker.consumer_groups().inherit(definition).await.unwrap();
+    for (offset, count) in [(2, 0), (3, 1), (3, 1)] {
+        hand_over(&old, &new, offset).await;
+        assert_eq!(isolations(&new.broker), count);
     }
-    assert_eq!(isolations(&new.broker), 1);
     send_test(&mut producer, "delayed", during_lane_ms).await;
     send_test(&mut producer, "later", LATER_MS).await;
     assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["test", "later"]);

@@ -196,11 +196,12 @@ impl LocalMember {
                 if offsets.is_empty() {
                     continue;
                 }
+                let mut definitions = Vec::new();
                 let (items, next_offset) = match group_of_dlq_topic(&topic.name) {
                     Some(group) => self.dead_letters_for_batch(group, &topic.name, queue_id, offsets)?,
-                    None => self.delayed_for_batch(&topic.name, queue_id, offsets)?,
+                    None => self.delayed_for_batch(&topic.name, queue_id, offsets, &mut definitions)?,
                 };
-                let definitions = self.definitions_for(&items)?;
+                definitions.extend(self.definitions_for(&items));
                 return Ok(Some(HandoverBatch {
                     group_id: self.status().group_id.unwrap_or_default(),
                     topic: name,
@@ -214,18 +215,20 @@ impl LocalMember {
         Ok(None)
     }
 
+    /// Adds the isolations that apply to the returned messages to `definitions`.
     fn delayed_for_batch(
         &self,
         topic: &str,
         queue_id: u32,
         mut offsets: Range<u64>,
+        definitions: &mut Vec<Definition>,
     ) -> Result<(Vec<HandoverItem>, u64), Problem> {
         let level = (topic == SCHEDULE_TOPIC).then_some(queue_id + 1);
         offsets.start =
             offsets.start.max(level.map_or(0, |level| self.state().delay.next_offset_of_level(level)));
         let waiting =
             WaitingMessages::read(self.broker().replica(), topic, queue_id, offsets).map_err(problem_of)?;
-        let mut items = Vec::new();
+        let mut delayed = Vec::new();
         for slice in &waiting.records {
             let record = parse(slice)?;
             let due_ms = match level {
@@ -234,9 +237,12 @@ impl LocalMember {
                     .saturating_add(self.server.config().delay_levels.delay_ms(level)),
                 None => timer::due_ms(record.properties()),
             };
-            items.push(item_of(&record, record.real_topic(), Some(due_ms)));
+            delayed.push((record, due_ms));
         }
-        Ok((items, waiting.next_offset))
+        definitions.extend(Definition::isolations_for(self.state(), &delayed, self.now_ms()));
+        let items =
+            delayed.iter().map(|(record, due_ms)| item_of(record, record.real_topic(), Some(*due_ms)));
+        Ok((items.collect(), waiting.next_offset))
     }
 
     /// Leaves out the dead letters that were resent, because the next broker group could not tell that.
@@ -268,15 +274,9 @@ impl LocalMember {
         Ok((items, offsets.end))
     }
 
-    /// Returns the consumer groups whose retries and dead letters these are, with their topics for such messages, and the
-    /// isolations that apply to the delayed messages.
-    fn definitions_for(&self, items: &[HandoverItem]) -> Result<Vec<Definition>, Problem> {
-        let records: Vec<_> = items.iter().map(decode).collect::<Result<_, _>>()?;
-        let mut delayed = Vec::new();
-        for (item, bytes) in items.iter().zip(&records) {
-            delayed.extend(Some(parse(bytes)?).zip(item.due_ms));
-        }
-        let mut definitions = Definition::isolations_for(self.state(), &delayed);
+    /// Returns the consumer groups whose retries and dead letters these are, with their topics for such messages.
+    fn definitions_for(&self, items: &[HandoverItem]) -> Vec<Definition> {
+        let mut definitions = Vec::new();
         for topic in items.iter().map(|item| &item.topic).collect::<BTreeSet<_>>() {
             if let Some(group) = group_of_dlq_topic(topic).or_else(|| group_of_retry_topic(topic)) {
                 definitions
@@ -285,7 +285,7 @@ impl LocalMember {
                     .extend(self.state().topics.get(topic).map(Arc::unwrap_or_clone).map(Definition::Topic));
             }
         }
-        Ok(definitions)
+        definitions
     }
 
     pub(super) async fn confirm_handover_batch(&self, copied: &HandoverCommand) -> Result<(), Problem> {
