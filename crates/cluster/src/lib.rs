@@ -36,5 +36,7 @@ mod scaling;
 pub use cluster::Cluster;
 pub use member::{Member, MemberPort, Members, Outcome};
 pub use node::{IgnoredSetting, Node, SettingCatalog, reachable_address};
-pub use reconciler::{act_everywhere, behind_findings, forget_separate_group, page_of};
+pub use reconciler::{
+    act_everywhere, behind_findings, forget_separate_group, may_have_deleted_group, page_of, unlisted_group,
+};
 pub use scaling::{FirstGroup, Shapes, layout_findings};

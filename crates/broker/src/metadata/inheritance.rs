@@ -34,11 +34,13 @@ impl Definition {
         let settings = settings.map(Arc::unwrap_or_clone).map(Self::Setting);
         let groups = state.groups.all().into_iter().map(Arc::unwrap_or_clone).map(Self::Group);
         let modes = state.request_modes.all().into_iter().map(Arc::unwrap_or_clone).map(Self::RequestMode);
-        settings.chain(groups).chain(modes).collect()
+        let present = state.isolations.all().into_iter().filter(|isolation| isolation.end.is_none());
+        let partial = present.filter(|isolation| !isolation.is_whole).map(Arc::unwrap_or_clone);
+        settings.chain(groups).chain(modes).chain(partial.map(Self::Isolation)).collect()
     }
 
-    /// Returns the isolations that have to go with these pending messages to another broker group. Each message comes with its
-    /// due time. Those of existing lanes are included, because the other broker group may be younger than a message.
+    /// Returns the isolations that have to go with these messages to another broker group. Each message comes with the time
+    /// at which it is due. Those of existing lanes are included, because the other broker group may be younger than a message.
     pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)], now_ms: i64) -> Vec<Self> {
         state.isolations.for_pending(messages, now_ms).into_iter().map(Self::Isolation).collect()
     }

@@ -62,10 +62,13 @@ pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<
     Ok(Change::from_commands::<Isolations>(commands)?)
 }
 
-/// Adds the isolation of another broker group, or prolongs it for later messages.
+/// Adds the ended isolation of another broker group, or prolongs it for later messages. A present one tells a new broker group that
+/// its lane has had other rules, whose messages a retirement can bring here.
 pub(super) async fn inherit_isolation(replica: &Arc<Replica>, isolation: Isolation) -> Result<(), Error> {
     replica.require_feature_level(Isolation::FEATURE_LEVEL, "an isolated lane").await?;
     let isolation = match replica.state().isolations.get(isolation.name()) {
+        Some(known) if isolation.end.is_none() => known.is_whole.then(|| known.not_whole()),
+        None if isolation.end.is_none() => None,
         Some(known) => known.prolonged_for(&isolation),
         None => Some(isolation.moved_to(Isolation::HERE)),
     };

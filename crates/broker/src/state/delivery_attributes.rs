@@ -25,6 +25,12 @@ pub(crate) fn is_delivery_attribute(name: &str) -> bool {
     LANE_SETTINGS.contains(&name) || [LANE_BASE, RATE_LIMIT, PAUSED, DRAINING].contains(&name)
 }
 
+/// Returns whether attributes of the form `NAME=VALUE` isolate a lane, or `None` if they leave that as it is.
+pub fn isolation_in(attributes: &[String]) -> Option<bool> {
+    let mut pairs = attributes.iter().filter_map(|text| text.split_once('='));
+    pairs.rfind(|(name, _)| name.trim() == LANE_ISOLATED).map(|(_, value)| value.trim() == "true")
+}
+
 /// Returns the base groups that a change of a consumer group concerns, because that group is a lane or becomes one.
 /// `changes` has the attributes in RocketMQ's notation.
 pub fn bases_of_change(groups: &Groups, group: &str, changes: &BTreeMap<String, String>) -> Vec<String> {

@@ -50,7 +50,9 @@ pub struct Isolation {
     pub(crate) lane: String,
     pub(crate) rule: StoredRule,
     pub(crate) start: IsolationStart,
-    /// The physical offset from which the expression is no longer that of a running lane, and gives way to those that are.
+    /// The physical offset at which the isolation was set. It gives way to others for earlier messages, which have their owners.
+    set_at: u64,
+    /// The physical offset at which the lane has ended with this expression. It gives way to others for later messages.
     pub(crate) yields_from: Option<u64>,
     /// True if the lane has never had a rule that was not isolated, so that it holds nothing which its base group is owed.
     pub(crate) is_whole: bool,
@@ -74,10 +76,15 @@ impl Isolation {
             lane: lane.to_owned(),
             rule: StoredRule::new(text),
             start,
+            set_at: Self::HERE,
             yields_from: None,
             is_whole,
             end: None,
         }
+    }
+
+    pub(crate) fn not_whole(&self) -> Self {
+        Self { is_whole: false, ..self.clone() }
     }
 
     pub(crate) fn yielding_from(self, yields_from: Option<u64>) -> Self {
@@ -96,8 +103,7 @@ impl Isolation {
     pub(crate) fn until(&self, end: IsolationEnd) -> Self {
         let IsolationStart { physical_offset, time_ms } = self.start;
         let name = format!("{}{physical_offset} {}", name_of(&self.base, &self.lane), time_ms.unwrap_or(0));
-        let yields_from = self.yields_from.or(Some(end.physical_offset));
-        Self { name, yields_from, end: Some(end), ..self.clone() }
+        Self { name, end: Some(end), ..self.clone() }
     }
 
     /// Returns this ended isolation for a broker group that takes over a message, and whose log has reached a physical offset. Only
@@ -105,7 +111,8 @@ impl Isolation {
     pub(crate) fn moved_to(&self, physical_offset: u64) -> Self {
         Self {
             start: IsolationStart { physical_offset, ..self.start },
-            yields_from: Some(0),
+            set_at: 0,
+            yields_from: self.yields_from.map(|_| 0),
             end: self.end.map(|end| IsolationEnd { physical_offset: 0, ..end }),
             ..self.clone()
         }
@@ -119,6 +126,10 @@ impl Isolation {
             position < end.physical_offset || self.start.time_ms <= Some(born_ms) && born_ms < end.time_ms
         };
         self.start.physical_offset <= position && self.end.is_none_or(is_before)
+    }
+
+    fn yields_at(&self, position: u64) -> bool {
+        position < self.set_at || self.yields_from.is_some_and(|from| from <= position)
     }
 
     fn selects(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
@@ -138,7 +149,7 @@ impl Named for Isolation {
 
     fn place_at(&mut self, physical_offset: u64) {
         let ends = self.end.iter_mut().map(|end| &mut end.physical_offset).chain(&mut self.yields_from);
-        let offsets = ends.chain([&mut self.start.physical_offset]);
+        let offsets = ends.chain([&mut self.start.physical_offset, &mut self.set_at]);
         offsets.filter(|offset| **offset == Self::HERE).for_each(|offset| *offset = physical_offset);
     }
 }
@@ -174,12 +185,10 @@ impl Isolations {
             let is_running = lane_set.is_some_and(|lane_set| lane_set.is_running(lane)) && is_isolated();
             Claim { isolation, is_running }
         };
-        let mut claims: Vec<_> = self.of_base(base).into_iter().map(claim).collect();
-        claims.sort_by_key(|claim| claim.isolation.start.physical_offset);
-        Claims(claims)
+        Claims(self.of_base(base).into_iter().map(claim).collect())
     }
 
-    /// Returns the isolations that select any of these pending messages, each fit for the last of their due times. The copy of a
+    /// Returns the isolations that select any of these delayed messages or dead letters, each fit for the last of their due times. The copy of a
     /// present isolation ends now, because every broker group has its own for later messages.
     pub(crate) fn for_pending(&self, messages: &[(RecordView<'_>, i64)], now_ms: i64) -> Vec<Isolation> {
         let fit = |isolation: Arc<Isolation>| {
@@ -208,7 +217,7 @@ impl Claim {
     }
 }
 
-/// The claims in one lane set, oldest first.
+/// The claims in one lane set, sorted by the names of their lanes, so that all broker groups try them in the same order.
 #[derive(Clone, Default)]
 pub(crate) struct Claims(Vec<Claim>);
 
@@ -219,14 +228,13 @@ impl Claims {
         self.0.is_empty()
     }
 
-    /// Returns the claim on a message, if it has one. The oldest expression that a running lane had when the message was stored comes
-    /// first, and then the newest other one. So a new test environment can have the expression of an ended one, but gets none of its
-    /// messages. Adds the estimated CPU cost to `work`.
+    /// Returns the claim on a message, if it has one. Lanes that were running and isolated when the message was stored come first, so
+    /// a new test environment can have the expression of an ended one, but gets none of its messages. Adds the estimated CPU cost to
+    /// `work`.
     pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<&Claim> {
         let position = record.physical_offset().cast_unsigned();
-        let yields = |claim: &&Claim| claim.isolation.yields_from.is_some_and(|from| from <= position);
-        let mut in_order =
-            self.0.iter().filter(|claim| !yields(claim)).chain(self.0.iter().rev().filter(yields));
+        let yields = |claim: &&Claim| claim.isolation.yields_at(position);
+        let mut in_order = self.0.iter().filter(|claim| !yields(claim)).chain(self.0.iter().filter(yields));
         in_order.find(|claim| claim.isolation.selects(record, work))
     }
 }

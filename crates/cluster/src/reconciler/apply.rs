@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raftmq_api::{ChangeGroup, ChangeTopic, CreateGroup, Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
-use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
+use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, isolation_in};
 use raftmq_broker::state::{Record, RecordCommand, Scope, Subject, SubjectKind};
 use raftmq_message::topic::is_dead_letter_queue;
 use serde_json::Value;
@@ -287,7 +287,9 @@ async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Proble
     let own = member.state().groups.get(&record.subject.name);
     let is_isolated = matches!(deletion, Deletion::OfIsolatedLane { .. })
         || own.is_some_and(|own| own.lane().is_some_and(|lane| lane.is_isolated));
-    let goes_on = |new: CreateGroup| new.lane_of == base && (!is_isolated || isolates(&new));
+    let goes_on = |new: CreateGroup| {
+        new.lane_of == base && (!is_isolated || isolation_in(&new.attributes) == Some(true))
+    };
     if later_lane(member, record).is_some_and(goes_on) {
         return Ok(());
     }
@@ -305,11 +307,6 @@ async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Proble
         member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
     }
     Ok(())
-}
-
-fn isolates(new: &CreateGroup) -> bool {
-    let mut attributes = new.attributes.iter().filter_map(|text| text.split_once('='));
-    attributes.any(|(name, value)| name.trim() == LANE_ISOLATED && value.trim() == "true")
 }
 
 fn is_overridden(member: &Member, record: &Record) -> bool {

@@ -7,10 +7,11 @@ use raftmq_api::{
     Finding, FindingName, LayoutPlan, Problem, ProblemKind, PutUser, Request, RetireBroker, Severity,
     UserRole, tr,
 };
+use raftmq_broker::state::SubjectKind;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::apply::{is_temporary, is_valid};
+use super::apply::{is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::namesakes::judging_alone;
 use crate::brokers::Brokers;
@@ -19,7 +20,7 @@ use crate::cluster_groups::ClusterGroups;
 use crate::fan_out::FanOut;
 use crate::level9;
 use crate::records::definitions::Values;
-use crate::records::roster;
+use crate::records::{View, roster};
 
 fn changes_users(request: &Request) -> bool {
     matches!(
@@ -167,6 +168,25 @@ async fn find_writer(
         ),
         false => failures,
     }))
+}
+
+/// Returns a broker group that the cluster expects, but that no name server lists.
+pub fn unlisted_group(fan_out: &FanOut<'_>) -> Option<String> {
+    let FanOut { brokers, directory, .. } = fan_out;
+    let peers = Peers::listed_in(brokers, directory.clone());
+    let members = brokers.all_running();
+    let expected = members.iter().flat_map(|own| own.records(|set| peers.expected(set)));
+    let placed = peers.cluster_groups.all().map(str::to_owned);
+    expected.chain(placed).find(|name| !directory.addresses.contains_key(name))
+}
+
+/// Returns true if a consumer group with this name may have been deleted. A node without members cannot tell.
+pub fn may_have_deleted_group(brokers: &Brokers, name: &str) -> bool {
+    let subject = SubjectKind::Group.named(name);
+    let members = brokers.all_running();
+    let mut records =
+        members.iter().flat_map(|own| own.records(|set| View::new(set, own.name()).of(&subject)));
+    members.is_empty() || records.any(|record| is_deletion(&record))
 }
 
 /// Stops expecting a broker group that is down and in no layout. Returns `None` if the request is about another kind.

@@ -21,7 +21,9 @@ mod namesakes;
 mod retention;
 mod seeding;
 
-pub use changes::{act_everywhere, behind_findings, forget_separate_group};
+pub use changes::{
+    act_everywhere, behind_findings, forget_separate_group, may_have_deleted_group, unlisted_group,
+};
 pub use exchange::page_of;
 pub(crate) use idle_lanes::end_idle_lanes;
 pub(crate) use leader::{Reconciler, Reconcilers};

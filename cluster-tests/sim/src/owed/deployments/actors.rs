@@ -307,12 +307,9 @@ impl DeploymentActors {
                 change(session, lane, "lane.rule", ChangeGroup { lane_rule, ..Default::default() }).await?
             }
         }
-        let newest = self.model.groups.values().map(|group| group.rule_number).max().unwrap_or(0);
         let group = self.group_mut(lane);
         group.name = name;
-        if group.rule.replace(rule) != Some(rule) {
-            group.rule_number = newest + 1;
-        }
+        group.rule = Some(rule);
         group.is_isolated = is_isolated;
         group.has_had_percentage |= is_percentage;
         Ok(())

@@ -85,8 +85,6 @@ pub(super) struct Group {
     pub(super) name: String,
     /// Only a lane has a rule.
     pub(super) rule: Option<LaneRule>,
-    /// A newer rule has a higher number.
-    pub(super) rule_number: usize,
     pub(super) is_isolated: bool,
     pub(super) has_had_percentage: bool,
     pub(super) has_ended: bool,
@@ -346,7 +344,7 @@ impl Model {
             self.groups.iter().filter(move |(_, group)| !group.is_deleted && selects(group))
         };
         let isolated = selecting().filter(|(_, group)| group.is_isolated);
-        let lane = isolated.min_by_key(|(_, group)| (group.has_ended, group.rule_number));
+        let lane = isolated.min_by_key(|(_, group)| group.has_ended);
         lane.or_else(|| selecting().find(|(_, group)| !group.has_ended)).map_or(BASE, |(index, _)| *index)
     }
 

@@ -186,6 +186,36 @@ async fn lane_that_is_isolated_after_its_end_takes_no_later_message_from_a_runni
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_a_later_isolation_nor_another_expression_moves_messages_between_isolated_lanes() {
+    let (f, mut producer, _stable) = start().await;
+    change(&f, "A", &[(LANE_BASE, "G"), (LANE_RULE, TEST_RULE)]).await.unwrap();
+    create_lane(&f, "M").await;
+    let born_ms = f.group.clock().now_ms();
+    send_test(&mut producer, "backlog", born_ms).await;
+    f.wait_until(|f| f.group.clock().now_ms() > born_ms).await;
+    change(&f, "L", &[(LANE_RULE, "TAGS = 'trial'")]).await.unwrap();
+    send_test(&mut producer, "delayed", born_ms).await;
+    change(&f, "A", &[(LANE_ISOLATED, "true")]).await.unwrap();
+    let mut tester = Puller::push(&f, "L", "tester", &[("T", "*")]).await;
+    assert_eq!(tester.pull("T", 3, 0).await.0, ["backlog", "delayed"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_broker_group_learns_which_isolated_lanes_were_canaries() {
+    let (old, _, _stable) = start().await;
+    change(&old, "A", &[(LANE_BASE, "G"), (LANE_RULE, "5%")]).await.unwrap();
+    change(&old, "A", &[(LANE_RULE, TEST_RULE), (LANE_ISOLATED, "true")]).await.unwrap();
+    let (new, _) = start_with(&[]).await;
+    for definition in Definition::all_of(&old.state) {
+        new.broker.context.broker.consumer_groups().inherit(definition).await.unwrap();
+    }
+    assert_eq!(["A", "L"].map(|lane| new.state.is_wholly_isolated(lane)), [false, true]);
+    old.stop().await;
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broadcasting_consumer_and_reader_of_a_light_queue_get_no_test_message() {
     let (f, mut producer, _stable) = start().await;
     let mut screen = broadcaster(&f, "G").await;
@@ -263,7 +293,7 @@ async fn messages_from_before_an_isolated_lane_keep_their_owner() {
     producer.store(&["test"]).await;
     create_lane(&f, "L").await;
     producer.store(&["test"]).await;
-    for (group, count) in [("G", 1), ("M", 2), ("L", 0)] {
+    for (group, count) in [("G", 1), ("M", 1), ("L", 1)] {
         let (bodies, _) = Puller::push(&f, group, group, &[("T", "*")]).await.pull("T", 0, 0).await;
         assert_eq!(bodies.len(), count, "{group}");
     }

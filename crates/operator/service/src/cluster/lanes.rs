@@ -6,9 +6,10 @@ use raftmq_api::tr;
 use raftmq_api::{
     ChangeGroup, CopyOffsets, CreateGroup, DeleteOffsets, GetGroup, Group, Problem, ProblemKind,
 };
-use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
+use raftmq_broker::state::delivery_attributes::isolation_in;
 use raftmq_cluster::call::Call;
 use raftmq_cluster::fan_out::FanOut;
+use raftmq_cluster::{may_have_deleted_group, unlisted_group};
 
 use crate::attributes::base_of;
 use crate::permissions::Caller;
@@ -27,6 +28,14 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
         ProblemKind::NotFound => problem.kind.with(tr!("answer-lane-base-missing", base = quoted(&base))),
         _ => problem,
     })?;
+    // A broker group that has missed the deletion would give the former lane's backlog to the new one.
+    if isolation_in(&new.attributes) == Some(true)
+        && may_have_deleted_group(fan_out.brokers, &new.group)
+        && let Some(broker) = absent_broker(fan_out, &new.group).await?
+    {
+        let group = quoted(&new.group);
+        return Err(ProblemKind::Refused.with(tr!("answer-lane-name-needs-all", group, broker)));
+    }
     let parts = show(&new.group).await.unwrap_or_default();
     // The ended lane would stay there, and its base group would get the messages of the new one.
     if let Some((broker, _)) =
@@ -68,28 +77,26 @@ pub(super) async fn check_end(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Res
 /// Refuses to lift an isolation while a broker group is away. If the lane were isolated again before its return, that broker group
 /// would see no change, and would keep the former expressions.
 pub(super) async fn check_lifting(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
-    let lifts = |text: &String| {
-        text.split_once('=')
-            .is_some_and(|(name, value)| name.trim() == LANE_ISOLATED && value.trim() != "true")
-    };
-    if change.broker.is_some() || !change.attributes.iter().any(lifts) {
-        return Ok(());
-    }
-    for broker in fan_out.directory.select(None)? {
-        let show = Call::of(GetGroup { group: change.group.clone() });
-        if let Err(problem) = fan_out.execute::<Group>(Some(broker), show).await
-            && problem.kind != ProblemKind::NotFound
-        {
-            let group = &change.group;
-            return Err(ProblemKind::Refused.with(tr!(
-                "answer-lane-lifting-needs-all",
-                group,
-                broker,
-                problem
-            )));
-        }
+    if change.broker.is_none()
+        && isolation_in(&change.attributes) == Some(false)
+        && let Some(broker) = absent_broker(fan_out, &change.group).await?
+    {
+        let group = &change.group;
+        return Err(ProblemKind::Refused.with(tr!("answer-lane-lifting-needs-all", group, broker)));
     }
     Ok(())
+}
+
+/// Returns a broker group that cannot be asked about a consumer group now.
+async fn absent_broker(fan_out: &FanOut<'_>, group: &str) -> Result<Option<String>, Problem> {
+    for broker in fan_out.directory.select(None)? {
+        let show = Call::of(GetGroup { group: group.to_owned() });
+        let answer = fan_out.execute::<Group>(Some(broker), show).await;
+        if answer.is_err_and(|problem| problem.kind != ProblemKind::NotFound) {
+            return Ok(Some(broker.to_owned()));
+        }
+    }
+    Ok(unlisted_group(fan_out))
 }
 
 /// Refuses to drain a consumer that no broker group knows, because its id is probably misspelled.

@@ -198,7 +198,9 @@ impl LocalMember {
                 }
                 let mut definitions = Vec::new();
                 let (items, next_offset) = match group_of_dlq_topic(&topic.name) {
-                    Some(group) => self.dead_letters_for_batch(group, &topic.name, queue_id, offsets)?,
+                    Some(group) => {
+                        self.dead_letters_for_batch(group, &topic.name, queue_id, offsets, &mut definitions)?
+                    }
                     None => self.delayed_for_batch(&topic.name, queue_id, offsets, &mut definitions)?,
                 };
                 definitions.extend(self.definitions_for(&items));
@@ -245,33 +247,40 @@ impl LocalMember {
         Ok((items.collect(), waiting.next_offset))
     }
 
-    /// Leaves out the dead letters that were resent, because the next broker group could not tell that.
+    /// Leaves out the dead letters that were resent, because the next broker group could not tell that. Adds the isolations that
+    /// apply to the others to `definitions`.
     fn dead_letters_for_batch(
         &self,
         group: &str,
         topic: &str,
         queue_id: u32,
         offsets: Range<u64>,
+        definitions: &mut Vec<Definition>,
     ) -> Result<(Vec<HandoverItem>, u64), Problem> {
         let queue = QueueReader::new(self.broker().replica(), topic, queue_id);
         // The base group has taken over the dead letters that an ended lane has passed.
         let has_ended = self.state().groups.get(group).is_some_and(|group| group.is_ended_lane());
         let taken = self.state().offsets.get(group, topic, queue_id).filter(|_| has_ended).unwrap_or(0);
         let first = offsets.start.max(taken).max(queue.unexpired().start);
-        let mut items = Vec::new();
+        let mut slices = Vec::new();
         let mut bytes = 0;
+        let mut next_offset = offsets.end;
         for (examined, offset) in (first..offsets.end).enumerate() {
             if examined == DEAD_LETTERS_PER_BATCH_MAX || bytes >= BATCH_BYTES {
-                return Ok((items, offset));
+                next_offset = offset;
+                break;
             }
             let Some(slice) = queue.message_at(offset).map_err(unreadable)? else { continue };
-            let record = parse(&slice)?;
-            if !matches!(self.resent_ms(group, &record), Ok(Some(_))) {
+            if !matches!(self.resent_ms(group, &parse(&slice)?), Ok(Some(_))) {
                 bytes += slice.len();
-                items.push(item_of(&record, topic, None));
+                slices.push(slice);
             }
         }
-        Ok((items, offsets.end))
+        let now_ms = self.now_ms();
+        let letters: Vec<_> =
+            slices.iter().map(|slice| Ok((parse(slice)?, now_ms))).collect::<Result<_, Problem>>()?;
+        definitions.extend(Definition::isolations_for(self.state(), &letters, now_ms));
+        Ok((letters.iter().map(|(record, _)| item_of(record, topic, None)).collect(), next_offset))
     }
 
     /// Returns the consumer groups whose retries and dead letters these are, with their topics for such messages.
