@@ -16,4 +16,4 @@ mod read_policy;
 pub(crate) use delivery_control::{DeliveryControl, Reading};
 pub(crate) use other_filters::OtherFilter;
 pub use pace::{Demand, Pace};
-pub(crate) use read_policy::{MessageClassifier, ReadPolicy, Verdict, takes_retry};
+pub(crate) use read_policy::{MessageClassifier, ReadPolicy, Verdict, reads_any_origin, takes_retry};

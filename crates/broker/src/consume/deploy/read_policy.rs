@@ -150,10 +150,14 @@ pub(crate) fn takes_retry(
                     .is_none()
         }
     };
-    // A retry does not tell whether its message was read through a light queue or among dead letters.
+    takes || reads_any_origin(state, own)
+}
+
+/// Returns true for a consumer of light queues or dead letters, whose retries do not name the topic that it has subscribed to.
+pub(crate) fn reads_any_origin(state: &State, own: &Subscriptions) -> bool {
     let hides_origin =
         |topic| matches!(QueueKind::of(state, topic, 0), QueueKind::LightQueue | QueueKind::DeadLetters);
-    takes || own.topics().any(hides_origin)
+    own.topics().any(hides_origin)
 }
 
 /// Everything that decides about the messages of one search.

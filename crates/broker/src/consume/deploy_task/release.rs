@@ -10,7 +10,7 @@ use raftmq_raft::{Change, Purpose};
 
 use super::parts::DeployTaskParts;
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
-use crate::consume::deploy::takes_retry;
+use crate::consume::deploy::{reads_any_origin, takes_retry};
 use crate::consume::owed::{
     Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, may_go_to_relative, origin_of,
 };
@@ -91,10 +91,12 @@ impl Takers {
             let mut pullers =
                 self.variants.iter().filter(|variant| variant.get(&pulled).is_some()).peekable();
             // A subscription is the proof that a consumer may read a topic, unless its own consumer group has failed there.
+            // Even then, a deferred retry waits for a subscriber, as this broker group may have no other trace of its topic.
             let is_own_retry = queue.group == self.group && is_retry_queue_of(&queue.group, &queue.topic);
             pullers.peek().is_some()
                 && pullers.all(|own| {
-                    (is_own_retry || own.filter(origin).is_some_and(matches))
+                    (is_own_retry && reads_any_origin(replica.state(), own)
+                        || own.filter(origin).is_some_and(matches))
                         && takes_retry(
                             replica.state(),
                             &self.group,

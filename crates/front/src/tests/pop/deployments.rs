@@ -571,3 +571,25 @@ async fn retry_of_an_added_topic_waits_for_its_subscribers_on_a_broker_group_wit
     assert_eq!(new.collect("%RETRY%G", 1, 1).await, ["failed"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deferred_retry_of_a_topic_on_another_broker_group_outlasts_a_rollback() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let added = [("T", "*"), ("Elsewhere", "*")];
+    let mut old = Puller::push(&f, "G", "old", &[("T", "*")]).await;
+    let new = Puller::push(&f, "G", "new", &added).await;
+    let header =
+        SendHeader { properties: "RETRY_TOPIC\u{1}Elsewhere\u{2}".into(), ..send_header("%RETRY%G") };
+    producer.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
+    let stored = |f: &Fixture| f.broker.context.broker.queues().offset_bounds("%RETRY%G", 0).1;
+    f.wait_until(|f| stored(f) == 1).await;
+    assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec![], 1));
+    old.commit("%RETRY%G", 1).await;
+    drop(new);
+    // The deploy task looks at the deferred retry meanwhile.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!((stored(&f), f.state.deferred.count_of("G")), (1, 1));
+    drop(old);
+    assert_eq!(Puller::push(&f, "G", "fixed", &added).await.collect("%RETRY%G", 1, 1).await, ["failed"]);
+    f.stop().await;
+}
