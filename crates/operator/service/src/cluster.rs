@@ -317,7 +317,7 @@ impl Admin {
             }
             Request::ChangeGroup(change) => {
                 Box::pin(lanes::check_end(&fan_out, change)).await?;
-                Box::pin(lanes::check_lifting(&fan_out, change)).await?;
+                Box::pin(lanes::check_isolation(&fan_out, change)).await?;
                 Box::pin(lanes::check_drain(&fan_out, change)).await?;
                 json!(operation.change().await?)
             }

@@ -28,13 +28,8 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
         ProblemKind::NotFound => problem.kind.with(tr!("answer-lane-base-missing", base = quoted(&base))),
         _ => problem,
     })?;
-    // A broker group that has missed the deletion would give the former lane's backlog to the new one.
-    if isolation_in(&new.attributes) == Some(true)
-        && may_have_deleted_group(fan_out.brokers, &new.group)
-        && let Some(broker) = absent_broker(fan_out, &new.group).await?
-    {
-        let group = quoted(&new.group);
-        return Err(ProblemKind::Refused.with(tr!("answer-lane-name-needs-all", group, broker)));
+    if isolation_in(&new.attributes) == Some(true) {
+        check_name_for_isolation(fan_out, &new.group).await?;
     }
     let parts = show(&new.group).await.unwrap_or_default();
     // The ended lane would stay there, and its base group would get the messages of the new one.
@@ -74,15 +69,26 @@ pub(super) async fn check_end(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Res
     }
 }
 
-/// Refuses to lift an isolation while a broker group is away. If the lane were isolated again before its return, that broker group
-/// would see no change, and would keep the former expressions.
-pub(super) async fn check_lifting(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
-    if change.broker.is_none()
-        && isolation_in(&change.attributes) == Some(false)
-        && let Some(broker) = absent_broker(fan_out, &change.group).await?
+/// Refuses the changes of a lane's isolation that an absent broker group would get wrong.
+pub(super) async fn check_isolation(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
+    let group = &change.group;
+    match isolation_in(&change.attributes).filter(|_| change.broker.is_none()) {
+        Some(true) => check_name_for_isolation(fan_out, group).await,
+        // If the lane were isolated again before its return, it would see no change, and would keep the former expressions.
+        Some(false) => absent_broker(fan_out, group).await?.map_or(Ok(()), |broker| {
+            Err(ProblemKind::Refused.with(tr!("answer-lane-lifting-needs-all", group, broker)))
+        }),
+        None => Ok(()),
+    }
+}
+
+/// A broker group that has missed the deletion of a lane would give its backlog to an isolated lane with the same name.
+async fn check_name_for_isolation(fan_out: &FanOut<'_>, name: &str) -> Result<(), Problem> {
+    if may_have_deleted_group(fan_out.brokers, name)
+        && let Some(broker) = absent_broker(fan_out, name).await?
     {
-        let group = &change.group;
-        return Err(ProblemKind::Refused.with(tr!("answer-lane-lifting-needs-all", group, broker)));
+        let group = quoted(name);
+        return Err(ProblemKind::Refused.with(tr!("answer-lane-name-needs-all", group, broker)));
     }
     Ok(())
 }
