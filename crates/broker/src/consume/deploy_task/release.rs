@@ -91,11 +91,12 @@ impl Takers {
             let mut pullers =
                 self.variants.iter().filter(|variant| variant.get(&pulled).is_some()).peekable();
             // A subscription is the proof that a consumer may read a topic, unless its own consumer group has failed there.
-            // Even then, a deferred retry waits for a subscriber, as this broker group may have no other trace of its topic.
             let is_own_retry = queue.group == self.group && is_retry_queue_of(&queue.group, &queue.topic);
+            // Without the topic, this broker group cannot tell whether a rollback has dropped it.
+            let is_known = replica.state().topics.has(origin);
             pullers.peek().is_some()
                 && pullers.all(|own| {
-                    (is_own_retry && reads_any_origin(replica.state(), own)
+                    (is_own_retry && (is_known || reads_any_origin(replica.state(), own))
                         || own.filter(origin).is_some_and(matches))
                         && takes_retry(
                             replica.state(),

@@ -2,6 +2,7 @@
 
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::metadata::GroupChange;
+use raftmq_broker::produce::send::SendBack;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::delivery_attributes::{PAUSED, RATE_LIMIT};
 use raftmq_message::RecordView;
@@ -591,5 +592,27 @@ async fn deferred_retry_of_a_topic_on_another_broker_group_outlasts_a_rollback()
     assert_eq!((stored(&f), f.state.deferred.count_of("G")), (1, 1));
     drop(old);
     assert_eq!(Puller::push(&f, "G", "fixed", &added).await.collect("%RETRY%G", 1, 1).await, ["failed"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deferred_retry_of_a_forwarded_message_arrives_although_it_names_an_unread_topic() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let mut consumer = Puller::push(&f, "G", "old", &[("Other", "*")]).await;
+    // A message keeps this property if an application sends it on after a retry.
+    let header = SendHeader { properties: "RETRY_TOPIC\u{1}T\u{2}".into(), ..send_header("%RETRY%G") };
+    producer.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
+    assert_eq!(consumer.collect("%RETRY%G", 0, 1).await, ["failed"]);
+    let position = f.group.store().queue("%RETRY%G", 0).unwrap().get(0).unwrap().physical_offset;
+    let send_back = SendBack {
+        group: "G",
+        offset: position.cast_signed(),
+        delay_level: 0,
+        max_reconsume_times: None,
+        needs_subscribed_topic: false,
+    };
+    f.broker.context.broker.defer_failed_message(&send_back).await.unwrap();
+    consumer.commit("%RETRY%G", 1).await;
+    assert_eq!(consumer.collect("%RETRY%G", 1, 1).await, ["failed"]);
     f.stop().await;
 }
