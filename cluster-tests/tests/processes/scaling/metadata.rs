@@ -125,3 +125,31 @@ fn isolated_lane_keeps_its_messages_from_the_base_group_on_an_added_broker_group
     let received = cluster.succeed(1, "receive Sales --group ledger");
     assert!(received.contains("real") && !received.contains("fake"), "{received}");
 }
+
+#[test]
+fn dead_letter_of_a_former_expression_stays_isolated_on_a_younger_broker_group() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    for command in [
+        "cluster add-broker broker-b --yes",
+        "group create ledger",
+        "group create trial --lane-of ledger --lane-rule 100%",
+        "topic create %DLQ%trial --broker broker-b --queues 1",
+        "send %DLQ%trial real",
+        "group change trial --lane-rule env>0 --attribute lane.isolated=true --yes",
+        "send %DLQ%trial fake --property env=1",
+        "group change trial --lane-rule env<0 --yes",
+        "cluster add-broker broker-c --yes",
+        "cluster retire-broker broker-b --to broker-c --yes",
+    ] {
+        cluster.succeed(1, command);
+    }
+    assert_eq!(cluster.json(1, "dlq list trial")["items"][0]["broker"], "broker-c");
+    cluster.succeed(1, "group change trial --end-lane --yes");
+    wait_until("the deletion", || {
+        cluster.run(1, "group delete trial --yes");
+        !cluster.succeed(1, "group list").contains("trial")
+    });
+    let letters = cluster.succeed(1, "dlq list ledger");
+    assert!(letters.contains("real") && !letters.contains("fake"), "{letters}");
+}
