@@ -323,6 +323,48 @@ fn consumer_on_one_broker_group_keeps_its_offsets_on_all() {
 }
 
 #[test]
+fn deferred_retries_can_be_given_up_on_a_broker_group_without_their_topic() {
+    let cluster = with_two_groups();
+    cluster.succeed(1, "topic create Solo --queues 1 --broker broker-a");
+    let join = |id: &str, topics: &[&str]| {
+        let subscription = |topic| json!({ "topic": topic, "subString": "*", "expressionType": "TAG" });
+        let consumer = json!({
+            "groupName": "ledger",
+            "messageModel": "CLUSTERING",
+            "consumeType": "CONSUME_PASSIVELY",
+            "subscriptionDataSet": Vec::from_iter(topics.iter().map(subscription)),
+        });
+        let mut client = Client::of_b(&cluster);
+        let heartbeat = json!({ "clientID": id, "consumerDataSet": [consumer] }).to_string();
+        assert_eq!(client.call(request::HEART_BEAT, "", &heartbeat).code, 0);
+        client
+    };
+    let mut old = join("old", &["%RETRY%ledger", "Sales"]);
+    let new = join("new", &["%RETRY%ledger", "Sales", "Solo", "Deleted"]);
+    for origin in ["Solo", "Deleted"] {
+        let retry =
+            format!("a=shop b=%RETRY%ledger c=TBW102 d=1 e=0 f=0 g=1000 h=0 i=RETRY_TOPIC\u{1}{origin}");
+        wait_until("the send", || old.call(request::SEND_MESSAGE_V2, &retry, "failed").code == 0);
+    }
+    let deferred = || cluster.json(1, "group show ledger")["deferred"].clone();
+    wait_until("the pull", || {
+        let answer = old.pull("ledger", 0, "topic=%RETRY%ledger");
+        assert!(bodies(&answer).is_empty());
+        answer.ext.get_i64("nextBeginOffset").unwrap() == Some(2)
+    });
+    let commit = "consumerGroup=ledger commitOffset=2 topic=%RETRY%ledger";
+    assert_eq!(old.call(request::UPDATE_CONSUMER_OFFSET, commit, "").code, 0);
+    wait_until("the deferral", || deferred() == 2);
+    assert_ne!(cluster.run(1, "offset delete ledger Solo --yes").0, 0);
+    drop(new);
+    wait_until("the deletion", || cluster.run(1, "offset delete ledger Solo --yes").0 == 0);
+    assert_eq!(deferred(), 1);
+    assert_ne!(cluster.run(1, "group discard-deferred ledger --topic Misspelt --yes").0, 0);
+    cluster.succeed(1, "group discard-deferred ledger --topic Deleted --yes");
+    assert_eq!(deferred(), 0);
+}
+
+#[test]
 fn figures_of_a_silent_broker_group_are_unknown() {
     let mut cluster = with_two_groups();
     cluster.kill(4);
