@@ -140,6 +140,22 @@ fn canary_that_has_taken_the_name_of_an_isolated_lane_gets_no_test_message_on_a_
 }
 
 #[test]
+fn isolated_lane_with_a_reused_name_takes_another_expression_while_a_broker_group_is_away() {
+    let mut cluster = with_older_backup();
+    for command in [
+        "group create ledger",
+        "group create trial",
+        "group delete trial --yes",
+        "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true",
+    ] {
+        cluster.succeed(1, command);
+    }
+    cluster.kill(4);
+    cluster.run(1, "group change trial --lane-rule env>2 --attribute lane.isolated=true --yes");
+    assert_eq!(cluster.json(1, "group show trial")["lane"]["rule"], "env>2");
+}
+
+#[test]
 fn returning_broker_group_expires_nothing_before_it_knows_the_present_retention() {
     let mut cluster = with_older_backup();
     cluster.succeed(1, "topic create Short --queues 1 --attribute retention.ms=1000");

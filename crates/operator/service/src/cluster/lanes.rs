@@ -73,6 +73,7 @@ pub(super) async fn check_end(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Res
 pub(super) async fn check_isolation(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
     let group = &change.group;
     match isolation_in(&change.attributes).filter(|_| change.broker.is_none()) {
+        Some(true) if is_isolated(fan_out, group).await => Ok(()),
         Some(true) => check_name_for_isolation(fan_out, group).await,
         // If the lane were isolated again before its return, it would see no change, and would keep the former expressions.
         Some(false) => absent_broker(fan_out, group).await?.map_or(Ok(()), |broker| {
@@ -80,6 +81,13 @@ pub(super) async fn check_isolation(fan_out: &FanOut<'_>, change: &ChangeGroup) 
         }),
         None => Ok(()),
     }
+}
+
+/// Returns true if a lane is isolated on all broker groups that answer.
+async fn is_isolated(fan_out: &FanOut<'_>, name: &str) -> bool {
+    let parts = fan_out.execute::<Group>(None, Call::of(GetGroup { group: name.to_owned() })).await;
+    let is_such = |part: &Group| part.summary.lane.as_ref().is_some_and(|lane| lane.is_isolated);
+    parts.is_ok_and(|parts| parts.iter().all(|(_, part)| is_such(part)))
 }
 
 /// A broker group that has missed the deletion of a lane would give its backlog to an isolated lane with the same name.
