@@ -355,9 +355,8 @@ fn deferred_retries_can_be_given_up_on_a_broker_group_without_their_topic() {
     let commit = "consumerGroup=ledger commitOffset=2 topic=%RETRY%ledger";
     assert_eq!(old.call(request::UPDATE_CONSUMER_OFFSET, commit, "").code, 0);
     wait_until("the deferral", || deferred() == 2);
-    assert_ne!(cluster.run(1, "offset delete ledger Solo --yes").0, 0);
     drop(new);
-    wait_until("the deletion", || cluster.run(1, "offset delete ledger Solo --yes").0 == 0);
+    cluster.succeed(1, "group discard-deferred ledger --topic Solo --yes");
     assert_eq!(deferred(), 1);
     assert_ne!(cluster.run(1, "group discard-deferred ledger --topic Misspelt --yes").0, 0);
     cluster.succeed(1, "group discard-deferred ledger --topic Deleted --yes");

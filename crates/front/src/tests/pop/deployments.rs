@@ -596,10 +596,10 @@ async fn deferred_retry_of_a_topic_on_another_broker_group_outlasts_a_rollback()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deferred_retry_of_a_forwarded_message_arrives_although_it_names_an_unread_topic() {
+async fn deferred_retry_arrives_although_it_names_a_topic_that_its_group_has_never_read() {
     let (f, mut producer) = start_with(&["before"]).await;
     let mut consumer = Puller::push(&f, "G", "old", &[("Other", "*")]).await;
-    // A message keeps this property if an application sends it on after a retry.
+    // A client that stores a retry by itself can name any topic.
     let header = SendHeader { properties: "RETRY_TOPIC\u{1}T\u{2}".into(), ..send_header("%RETRY%G") };
     producer.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
     assert_eq!(consumer.collect("%RETRY%G", 0, 1).await, ["failed"]);

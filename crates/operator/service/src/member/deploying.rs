@@ -51,18 +51,7 @@ impl LocalMember {
     pub(super) async fn delete_offsets(&self, old: &DeleteOffsets) -> Result<(), Problem> {
         self.leadership()?;
         self.existing_group(&old.group)?;
-        let topic = match self.existing_topic_or_light_queue(&old.topic) {
-            Ok(topic) => topic,
-            // The consumers of a lone broker group are not checked before.
-            Err(missing)
-                if self.subscriptions_of(&old.group).iter().any(|known| known.topic == old.topic) =>
-            {
-                return Err(missing);
-            }
-            Err(missing) => {
-                return self.discard_without_topic(&old.group, &old.topic, missing).await.map(drop);
-            }
-        };
+        let topic = self.existing_topic_or_light_queue(&old.topic)?;
         if !self.broker().consume_progress().has_place_in(&old.group, &old.topic) {
             return Err(ProblemKind::NotFound.with(format!(
                 "there are no offsets to delete, because {} has no offsets in {}",
@@ -76,34 +65,21 @@ impl LocalMember {
     pub(super) async fn discard_deferred(&self, old: &DiscardDeferred) -> Result<Vec<String>, Problem> {
         self.leadership()?;
         self.existing_group(&old.group)?;
-        let count = match old.topic.as_deref() {
-            Some(topic) if let Err(missing) = self.existing_topic_or_light_queue(topic) => {
-                self.discard_without_topic(&old.group, topic, missing).await?
-            }
-            topic => self.discard(&old.group, topic).await?,
-        };
+        let before = self.state().deferred.count_of(&old.group);
+        self.broker()
+            .resets()
+            .discard_deferred(&old.group, old.topic.as_deref())
+            .await
+            .map_err(problem_of)?;
+        let count = before.saturating_sub(self.state().deferred.count_of(&old.group));
+        // Retries can outlive their topic, and a client can store them on a broker group that never had it.
+        if let Some(topic) = old.topic.as_deref().filter(|_| count == 0) {
+            self.existing_topic_or_light_queue(topic)?;
+        }
         Ok(vec![tr!(
             "answer-discard-deferred-count",
             name = self.name(),
             messages = counted(count, "message")
         )])
-    }
-
-    /// Retries can outlive their topic, and a client can store them on a broker group that never had it. Fails with `missing` if
-    /// none of them is deferred.
-    async fn discard_without_topic(
-        &self,
-        group: &str,
-        topic: &str,
-        missing: Problem,
-    ) -> Result<u64, Problem> {
-        Some(self.discard(group, Some(topic)).await?).filter(|count| *count > 0).ok_or(missing)
-    }
-
-    /// Returns the number of deferred messages that are given up.
-    async fn discard(&self, group: &str, topic: Option<&str>) -> Result<u64, Problem> {
-        let before = self.state().deferred.count_of(group);
-        self.broker().resets().discard_deferred(group, topic).await.map_err(problem_of)?;
-        Ok(before.saturating_sub(self.state().deferred.count_of(group)))
     }
 }
