@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryFutureExt};
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_client::{Admin, Client, ClientConfig};
 use raftmq_tls::PeerKind;
@@ -299,14 +300,24 @@ impl Target {
 
     /// Compares the node's broker group with the one that clients reach. Returns `None` if either is unknown.
     async fn leads_elsewhere(&self, name_servers: &str, node: &ClusterResponse) -> Option<bool> {
-        let client =
-            Client::new(ClientConfig { world: self.world.clone(), ..ClientConfig::new(name_servers) });
-        let brokers = client.cluster_info().await.ok()?.broker_addr_table;
-        let Some(broker) = brokers.get(&node.broker_name) else {
-            return Some(node.ready && !brokers.is_empty());
+        let ask = async |address| {
+            let client =
+                Client::new(ClientConfig { world: self.world.clone(), ..ClientConfig::new(address) });
+            Some((client.cluster_info().await.ok()?.broker_addr_table, client))
         };
-        let tables = Admin::new(client).runtime_info().await.ok()?;
-        let table = broker.broker_addrs.values().find_map(|address| tables.get(address))?;
-        Some(table.get("raftGroup") != Some(node.group_id.as_ref()?))
+        let mut answers: FuturesUnordered<_> = name_servers.split(';').map(ask).collect();
+        let mut lists_others = false;
+        while let Some(answer) = answers.next().await {
+            let Some((brokers, client)) = answer else { continue };
+            // A name server that has just started may not know all broker groups yet.
+            let Some(broker) = brokers.get(&node.broker_name) else {
+                lists_others |= !brokers.is_empty();
+                continue;
+            };
+            let tables = Admin::new(client).runtime_info().await.ok()?;
+            let table = broker.broker_addrs.values().find_map(|address| tables.get(address))?;
+            return Some(table.get("raftGroup") != Some(node.group_id.as_ref()?));
+        }
+        lists_others.then_some(node.ready)
     }
 }
