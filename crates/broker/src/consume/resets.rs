@@ -609,11 +609,11 @@ impl OffsetResetter {
         self.retries.forget_void_leases(&lock, group).await
     }
 
-    /// Gives up the deferred messages of a group, or only those from one topic.
+    /// Gives up the deferred messages of a group, or only those from one topic, and returns their number.
     ///
     /// # Errors
     /// A deferred retry cannot be read, or the change is not stored.
-    pub async fn discard_deferred(&self, group: &str, topic: Option<&str>) -> Result<(), Error> {
+    pub async fn discard_deferred(&self, group: &str, topic: Option<&str>) -> Result<u64, Error> {
         let mut leadership = Leadership::current(&self.replica)?;
         let lock = leadership.lock_copies().await;
         Box::pin(self.retries.discard_deferred(&lock, group, topic)).await

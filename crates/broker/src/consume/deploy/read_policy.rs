@@ -150,14 +150,24 @@ pub(crate) fn takes_retry(
                     .is_none()
         }
     };
-    takes || reads_any_origin(state, own)
+    // Only some dead letters can be recognized, so their reader leaves a retry only to a subscriber of its topic.
+    let is_for_others = || {
+        own.filter(origin).is_none()
+            && variants.iter().any(|variant| variant.get(origin).is_some())
+            && record.property(names::DLQ_ORIGIN_TOPIC).is_none()
+    };
+    takes
+        || reads_kind(state, own, QueueKind::LightQueue)
+        || reads_kind(state, own, QueueKind::DeadLetters) && !is_for_others()
 }
 
 /// Returns true for a consumer of light queues or dead letters, whose retries do not name the topic that it has subscribed to.
 pub(crate) fn reads_any_origin(state: &State, own: &Subscriptions) -> bool {
-    let hides_origin =
-        |topic| matches!(QueueKind::of(state, topic, 0), QueueKind::LightQueue | QueueKind::DeadLetters);
-    own.topics().any(hides_origin)
+    reads_kind(state, own, QueueKind::LightQueue) || reads_kind(state, own, QueueKind::DeadLetters)
+}
+
+fn reads_kind(state: &State, own: &Subscriptions, kind: QueueKind) -> bool {
+    own.topics().any(|topic| QueueKind::of(state, topic, 0) == kind)
 }
 
 /// Everything that decides about the messages of one search.

@@ -8,7 +8,7 @@ use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use super::backlog::Backlog;
-use super::retries::{Destination, Retries, consumed_topic};
+use super::retries::{Destination, Retries, skipped_topic};
 use crate::consume::skips::{SPANS_MAX, spans_of, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
@@ -148,13 +148,14 @@ impl Retries {
         Ok(resets)
     }
 
-    /// Gives up the deferred messages of a group, or only those from one topic.
+    /// Gives up the deferred messages of a group, or only those from one topic, and returns their number.
     pub(crate) async fn discard_deferred(
         self: &Arc<Self>,
         lock: &CopyLock<'_>,
         group: &str,
         topic: Option<&str>,
-    ) -> Result<(), Error> {
+    ) -> Result<u64, Error> {
+        let mut count = 0;
         let write = async |command, topic: String, spans| {
             let change = with_jumps(Change::new::<Deferred>(&command)?, &self.replica, group, &topic, spans)?;
             lock.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
@@ -162,6 +163,7 @@ impl Retries {
         for (queue, offsets) in self.replica.state().deferred.of_group(group) {
             match topic.filter(|topic| *topic != queue.topic && *topic != popped_topic(group, &queue.topic)) {
                 None => {
+                    count += offsets.count_in(0..u64::MAX);
                     let spans = spans_of(
                         queue.queue_id,
                         offsets.within(0..u64::MAX),
@@ -182,6 +184,7 @@ impl Retries {
                         retries.retries_of(&source, &topic, offsets.within(0..u64::MAX)).collect()
                     };
                     let found: Vec<u64> = self.read(find).await?;
+                    count += found.len() as u64;
                     for offsets in found.chunks(DEFERRED_PER_COMMAND_MAX) {
                         let spans = spans_of(
                             queue.queue_id,
@@ -200,7 +203,7 @@ impl Retries {
                 Some(_) => {}
             }
         }
-        Ok(())
+        Ok(count)
     }
 
     /// Returns the offsets of one topic's unread retries in a queue for pulls, the newest first.
@@ -217,7 +220,7 @@ impl Retries {
     ) -> impl Iterator<Item = Result<u64, Error>> {
         let of_topic = move |offset| {
             self.read_own(queue, offset, |record| {
-                (consumed_topic(self.replica.state(), &queue.group, record)? == topic).then_some(offset)
+                (skipped_topic(self.replica.state(), &queue.group, record)? == topic).then_some(offset)
             })
         };
         offsets.map(of_topic).filter_map(Result::transpose)

@@ -574,6 +574,29 @@ async fn retry_of_an_added_topic_waits_for_its_subscribers_on_a_broker_group_wit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reader_of_dead_letters_neither_gets_nor_discards_the_retry_of_an_added_topic() {
+    let (f, mut producer) = start_with(&["dead"]).await;
+    let mut give_up = super::retries::send_back(&f, 0, "-1");
+    give_up.ext.set("group", "other");
+    producer.call_ok(give_up).await;
+    let mut old = Puller::push(&f, "G", "old", &[("%DLQ%other", "*")]).await;
+    let _new = Puller::push(&f, "G", "new", &[("%DLQ%other", "*"), ("Added", "*")]).await;
+    assert_eq!(old.collect("%DLQ%other", 0, 1).await, ["dead"]);
+    old.commit("%DLQ%other", 1).await;
+    f.wait_until(|f| f.state.offsets.has_begun("G", "%DLQ%other")).await;
+    let header = SendHeader { properties: "RETRY_TOPIC\u{1}Added\u{2}".into(), ..send_header("%RETRY%G") };
+    producer.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
+    let broker = &f.broker.context.broker;
+    f.wait_until(|_| broker.queues().offset_bounds("%RETRY%G", 0).1 == 1).await;
+    assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec![], 1));
+    old.commit("%RETRY%G", 1).await;
+    f.wait_until(|f| f.state.deferred.count_of("G") == 1).await;
+    assert_eq!(broker.resets().discard_deferred("G", Some("%DLQ%other")).await.unwrap(), 0);
+    assert_eq!(broker.resets().discard_deferred("G", Some("Added")).await.unwrap(), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deferred_retry_of_a_topic_on_another_broker_group_outlasts_a_rollback() {
     let (f, mut producer) = start_with(&["before"]).await;
     let added = [("T", "*"), ("Elsewhere", "*")];

@@ -32,7 +32,7 @@ fn commit(offset: &str) -> Command {
     request_with(request::UPDATE_CONSUMER_OFFSET, &fields)
 }
 
-fn send_back(f: &Fixture, offset: u64, level: &str) -> Command {
+pub(super) fn send_back(f: &Fixture, offset: u64, level: &str) -> Command {
     let fields = [("group", "G"), ("offset", &position(f, offset).to_string()), ("delayLevel", level)];
     request_with(request::CONSUMER_SEND_MSG_BACK, &fields)
 }

@@ -65,13 +65,12 @@ impl LocalMember {
     pub(super) async fn discard_deferred(&self, old: &DiscardDeferred) -> Result<Vec<String>, Problem> {
         self.leadership()?;
         self.existing_group(&old.group)?;
-        let before = self.state().deferred.count_of(&old.group);
-        self.broker()
+        let count = self
+            .broker()
             .resets()
             .discard_deferred(&old.group, old.topic.as_deref())
             .await
             .map_err(problem_of)?;
-        let count = before.saturating_sub(self.state().deferred.count_of(&old.group));
         // Retries can outlive their topic, and a client can store them on a broker group that never had it.
         if let Some(topic) = old.topic.as_deref().filter(|_| count == 0) {
             self.existing_topic_or_light_queue(topic)?;
