@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `arguments`, `wording`, `roles` | the command line; its synonyms and help; runs the chosen command, from start to stop |
-//! | `target`, `contexts`, `context` | the cluster that a command talks to; named clusters |
+//! | `target`, `identity`, `contexts`, `context` | the cluster that a command talks to; the check of its name servers; named clusters |
 //! | `operations` | executes an operation and prints its result |
 //! | `nouns` | topics, groups, messages and the other objects of a cluster |
 //! | `member`, `user`, `config` | members; users; the check and import of a node's settings |
@@ -24,6 +24,7 @@ pub(crate) mod config;
 pub(crate) mod context;
 pub(crate) mod contexts;
 pub(crate) mod doctor;
+mod identity;
 pub(crate) mod init;
 pub(crate) mod log;
 pub(crate) mod log_file;

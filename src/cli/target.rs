@@ -5,28 +5,23 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, TryFutureExt};
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_client::{Admin, Client, ClientConfig};
 use raftmq_tls::PeerKind;
 use raftmq_world::{Credentials, Listener, Network, Stream, World};
-use tokio::time::timeout;
 
 use crate::cli::contexts::Contexts;
+use crate::cli::identity::leads_elsewhere;
 use crate::cli::trial_directory::{NODES, TrialDirectory};
 use crate::config::{Config, SettingFlags, Sources};
-use crate::http_client::group::{AdminClient, ClusterResponse, is_loopback};
+use crate::http_client::group::{AdminClient, is_loopback};
 use crate::http_client::remote::first_answering;
 use crate::security::{CLIENT_VARIABLE_PREFIX, ClientLogin, Security};
 
-/// A broker that hangs delays a client command by this time.
-const IDENTITY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const DEFAULT_ORIGIN: &str = "the default";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8081";
 pub(crate) const DEFAULT_NAME_SERVER: &str = "127.0.0.1:9876";
@@ -291,33 +286,14 @@ impl Target {
         let own = Vec::from_iter(cluster.name_servers.iter().map(from_here)).join(";");
         let list = named.map_or(own, str::to_owned);
         // A port that is mapped to its own number looks like no mapping.
-        if timeout(IDENTITY_TIMEOUT, self.leads_elsewhere(&list, &cluster)).await == Ok(Some(true)) {
-            let cause = format!("the name servers {list} lead to another cluster than {} does", node.addr);
-            return Err(ProblemKind::Invalid.with(cause + ": run this command on the node's host").into());
+        if leads_elsewhere(&list, &cluster, &self.world).await {
+            let problem = format!(
+                "the name servers {list} lead to another cluster than {} does: check each of them, or run \
+                 this command on the node's host",
+                node.addr
+            );
+            return Err(ProblemKind::Invalid.with(problem).into());
         }
         Ok(list)
-    }
-
-    /// Compares the node's broker group with the one that clients reach. Returns `None` if either is unknown.
-    async fn leads_elsewhere(&self, name_servers: &str, node: &ClusterResponse) -> Option<bool> {
-        let ask = async |address| {
-            let client =
-                Client::new(ClientConfig { world: self.world.clone(), ..ClientConfig::new(address) });
-            Some((client.cluster_info().await.ok()?.broker_addr_table, client))
-        };
-        let mut answers: FuturesUnordered<_> = name_servers.split(';').map(ask).collect();
-        let mut lists_others = false;
-        while let Some(answer) = answers.next().await {
-            let Some((brokers, client)) = answer else { continue };
-            // A name server that has just started may not know all broker groups yet.
-            let Some(broker) = brokers.get(&node.broker_name) else {
-                lists_others |= !brokers.is_empty();
-                continue;
-            };
-            let tables = Admin::new(client).runtime_info().await.ok()?;
-            let table = broker.broker_addrs.values().find_map(|address| tables.get(address))?;
-            return Some(table.get("raftGroup") != Some(node.group_id.as_ref()?));
-        }
-        lists_others.then_some(node.ready)
     }
 }

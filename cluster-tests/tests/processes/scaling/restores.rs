@@ -235,21 +235,23 @@ fn fifo_topic_of_a_stopped_broker_group_is_not_created_on_another_one() {
 }
 
 #[test]
-fn name_server_that_does_not_know_a_broker_group_yet_is_not_taken_for_another_cluster() {
+fn one_name_server_of_another_cluster_in_a_list_stops_a_client_command() {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
-    let [raft, partial] = [PortKind::Raft, PortKind::NameServer].map(|kind| cluster.address(5, kind));
-    // Its name server lists only its own broker group, like that of a node which has just returned.
-    cluster.spawn(
-        5,
-        &format!("--found --broker-name broker-x --peers 5={raft} --namesrv {partial} --segment-size 1MiB"),
-    );
-    cluster.wait_until_ready(5);
-    let is_refused = |list: &str| {
-        cluster.run(1, &format!("receive Orders --namesrv {list}")).1.contains("lead to another cluster")
-    };
-    wait_until("the refusal", || is_refused(&partial.to_string()));
-    let complete = cluster.address(1, PortKind::NameServer);
-    wait_until("the registration", || !is_refused(&complete.to_string()));
-    assert!((0..8).all(|_| !is_refused(&format!("{partial};{complete}"))));
+    let own = cluster.address(1, PortKind::NameServer);
+    for (node, name) in [(4, "broker-a"), (5, "broker-x")] {
+        let [raft, other] = [PortKind::Raft, PortKind::NameServer].map(|kind| cluster.address(node, kind));
+        let flags = format!(
+            "--found --broker-name {name} --peers {node}={raft} --namesrv {other} --segment-size 1MiB"
+        );
+        cluster.spawn(node, &flags);
+        cluster.wait_until_ready(node);
+        let is_refused = |list: &str| {
+            cluster.run(1, &format!("receive Orders --namesrv {list}")).1.contains("lead to another cluster")
+        };
+        for list in [other.to_string(), format!("{own};{other}"), format!("{other},{own}")] {
+            wait_until("the refusal", || is_refused(&list));
+        }
+        assert!(!is_refused(&own.to_string()));
+    }
 }
