@@ -123,9 +123,11 @@ fn canary_that_has_taken_the_name_of_an_isolated_lane_gets_no_test_message_on_a_
         .run(1, "group create trial --lane-of ledger --lane-rule env>1 --attribute lane.isolated=true");
     assert!(status != 0 && text.contains("may still have a deleted lane with that name"), "{text}");
     cluster.run(1, "group create trial --lane-of ledger --lane-rule 100%");
-    let (status, text) =
-        cluster.run(1, "group change trial --lane-rule env>1 --attribute lane.isolated=true");
-    assert!(status != 0 && text.contains("may still have a deleted lane with that name"), "{text}");
+    for scope in ["", " --broker broker-a"] {
+        let change = format!("group change trial --lane-rule env>1 --attribute lane.isolated=true{scope}");
+        let (status, text) = cluster.run(1, &change);
+        assert!(status != 0 && text.contains("may still have a deleted lane with that name"), "{text}");
+    }
     cluster.start(&[4]);
     cluster.run(1, "group create later");
     wait_until("the changes on broker-b", || {

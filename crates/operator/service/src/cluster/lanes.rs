@@ -72,14 +72,16 @@ pub(super) async fn check_end(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Res
 /// Refuses the changes of a lane's isolation that an absent broker group would get wrong.
 pub(super) async fn check_isolation(fan_out: &FanOut<'_>, change: &ChangeGroup) -> Result<(), Problem> {
     let group = &change.group;
-    match isolation_in(&change.attributes).filter(|_| change.broker.is_none()) {
+    match isolation_in(&change.attributes) {
         Some(true) if is_isolated(fan_out, group).await => Ok(()),
         Some(true) => check_name_for_isolation(fan_out, group).await,
         // If the lane were isolated again before its return, it would see no change, and would keep the former expressions.
-        Some(false) => absent_broker(fan_out, group).await?.map_or(Ok(()), |broker| {
-            Err(ProblemKind::Refused.with(tr!("answer-lane-lifting-needs-all", group, broker)))
-        }),
-        None => Ok(()),
+        Some(false) if change.broker.is_none() => {
+            absent_broker(fan_out, group).await?.map_or(Ok(()), |broker| {
+                Err(ProblemKind::Refused.with(tr!("answer-lane-lifting-needs-all", group, broker)))
+            })
+        }
+        _ => Ok(()),
     }
 }
 
