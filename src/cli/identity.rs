@@ -21,11 +21,26 @@ const REGISTRATION_TIME: Duration = Duration::from_secs(3);
 const STRAGGLER_TIME: Duration = Duration::from_millis(250);
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The broker groups that one name server lists, by name.
-type Listing = BTreeMap<String, BrokerData>;
+/// The answer of one name server.
+struct Listing<'a> {
+    name_server: &'a String,
+    brokers: BTreeMap<String, BrokerData>,
+}
 
-/// Returns true if any of the name servers is known to be of another cluster, because a client may pick each of them.
-pub(crate) async fn leads_elsewhere(name_servers: &str, node: &ClusterResponse, world: &World) -> bool {
+impl Listing<'_> {
+    fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.brokers.values().flat_map(|broker| broker.broker_addrs.values())
+    }
+}
+
+/// Returns true if any of the name servers seems to be of another cluster, because a client may pick each of them.
+/// `configured` has the name servers that the node itself uses.
+pub(crate) async fn leads_elsewhere(
+    name_servers: &str,
+    node: &ClusterResponse,
+    configured: &[String],
+    world: &World,
+) -> bool {
     let client_of = |name_server: &String| {
         Client::new(ClientConfig { world: world.clone(), ..ClientConfig::new(name_server) })
     };
@@ -36,20 +51,15 @@ pub(crate) async fn leads_elsewhere(name_servers: &str, node: &ClusterResponse, 
         if listings.is_empty() {
             return false;
         }
-        let (complete, partial): (Vec<_>, Vec<_>) =
-            listings.iter().partition(|listing| listing.contains_key(&node.broker_name));
-        let namesakes =
-            BTreeSet::from_iter(complete.iter().map(|listing| &listing[&node.broker_name].broker_addrs));
-        let ids = join_all(namesakes.into_iter().map(|members| group_id_of(&clients[0], members))).await;
+        let namesakes = listings.iter().filter_map(|listing| listing.brokers.get(&node.broker_name));
+        let namesakes = BTreeSet::from_iter(namesakes.map(|broker| &broker.broker_addrs));
+        let ids = join_all(namesakes.iter().map(|members| group_id_of(&clients[0], members))).await;
         if node.group_id.is_some() && ids.into_iter().flatten().any(|id| id != node.group_id) {
             return true;
         }
-        let known = BTreeSet::from_iter(complete.iter().flat_map(|listing| addresses_in(listing)));
-        let has_stranger = partial.iter().any(|listing| {
-            !listing.is_empty() && addresses_in(listing).all(|address| !known.contains(address))
-        });
+        let has_stranger = has_stranger(&listings, &node.broker_name, configured);
         // A broker group without a leader may be listed nowhere.
-        let is_settled = if complete.is_empty() { !node.ready } else { !has_stranger };
+        let is_settled = if namesakes.is_empty() { !node.ready } else { !has_stranger };
         if is_settled {
             return false;
         }
@@ -60,22 +70,36 @@ pub(crate) async fn leads_elsewhere(name_servers: &str, node: &ClusterResponse, 
     }
 }
 
-fn addresses_in(listing: &Listing) -> impl Iterator<Item = &String> {
-    listing.values().flat_map(|broker| broker.broker_addrs.values())
+/// Returns true if a name server lists brokers, but none that is listed together with the broker group `own`.
+fn has_stranger(listings: &[Listing<'_>], own: &str, configured: &[String]) -> bool {
+    let complete = listings.iter().filter(|listing| listing.brokers.contains_key(own));
+    let known = BTreeSet::from_iter(complete.flat_map(Listing::addresses));
+    listings.iter().any(|listing| {
+        // In a partition, the name servers of one cluster can list different broker groups.
+        let is_vouched_for = !known.is_empty() && configured.contains(listing.name_server);
+        !is_vouched_for
+            && !listing.brokers.is_empty()
+            && listing.addresses().all(|address| !known.contains(address))
+    })
 }
 
 /// Returns the answers that come in time.
-async fn listings_of(clients: &[Client]) -> Vec<Listing> {
-    let mut answers: FuturesUnordered<_> = clients.iter().map(Client::cluster_info).collect();
+async fn listings_of(clients: &[Client]) -> Vec<Listing<'_>> {
+    let mut answers: FuturesUnordered<_> = clients.iter().map(listing_of).collect();
     let mut deadline = Instant::now() + REGISTRATION_TIME;
     let mut listings = Vec::new();
     while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
-        if let Ok(info) = answer {
-            listings.push(info.broker_addr_table);
+        if let Some(listing) = answer {
+            listings.push(listing);
             deadline = deadline.min(Instant::now() + STRAGGLER_TIME);
         }
     }
     listings
+}
+
+async fn listing_of(client: &Client) -> Option<Listing<'_>> {
+    let brokers = client.cluster_info().await.ok()?.broker_addr_table;
+    Some(Listing { name_server: client.config().name_servers.first()?, brokers })
 }
 
 /// Returns `None` if no member answers, and `Some(None)` for a broker without a Raft group, such as RocketMQ's.
@@ -92,4 +116,30 @@ async fn group_id_of(client: &Client, members: &BTreeMap<i64, String>) -> Option
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partial_listing_is_no_stranger_if_it_overlaps_or_is_of_a_configured_name_server() {
+        let name_servers = ["first", "second"].map(str::to_owned);
+        let is_refused = |names: [&str; 2], configured: &[String]| {
+            let broker = |name: char| {
+                let broker_addrs = [(0, format!("{name}:10911"))].into();
+                (name.to_string(), BrokerData { broker_addrs, ..BrokerData::default() })
+            };
+            let listings = name_servers.iter().zip(names).map(|(name_server, names)| Listing {
+                name_server,
+                brokers: names.chars().map(broker).collect(),
+            });
+            has_stranger(&Vec::from_iter(listings), "a", configured)
+        };
+        assert!(!is_refused(["ab", "b"], &[]));
+        assert!(!is_refused(["ab", ""], &[]));
+        assert!(!is_refused(["a", "b"], &name_servers));
+        assert!(is_refused(["a", "b"], &name_servers[..1]));
+        assert!(is_refused(["b", "b"], &name_servers));
+    }
 }

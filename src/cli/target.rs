@@ -283,10 +283,10 @@ impl Target {
             Some((_, port)) if is_loopback(address) && !is_loopback(&node.addr) => format!("{host}:{port}"),
             _ => address.clone(),
         };
-        let own = Vec::from_iter(cluster.name_servers.iter().map(from_here)).join(";");
-        let list = named.map_or(own, str::to_owned);
+        let own = Vec::from_iter(cluster.name_servers.iter().map(from_here));
+        let list = named.map_or_else(|| own.join(";"), str::to_owned);
         // A port that is mapped to its own number looks like no mapping.
-        if leads_elsewhere(&list, &cluster, &self.world).await {
+        if leads_elsewhere(&list, &cluster, &own, &self.world).await {
             let problem = format!(
                 "the name servers {list} lead to another cluster than {} does: check each of them, or run \
                  this command on the node's host",
