@@ -45,6 +45,13 @@ pub fn addressee<'a>(record: &RecordView<'a>) -> Option<&'a str> {
     Some(GroupTopic::of_retry(record).map_or(of_name, |pair| pair.group))
 }
 
+/// Returns the topic in which a consumer group has read the message of a retry. A retry that a client has stored by
+/// itself names only the producer's topic, even if it is of a dead letter.
+pub(crate) fn retried_topic<'a>(retry: &RecordView<'a>) -> Option<&'a str> {
+    let popped = GroupTopic::of_retry(retry).map(|pair| pair.topic);
+    popped.or_else(|| retry.property(names::READ_FROM)).or_else(|| retry.property(names::RETRY_TOPIC))
+}
+
 /// Returns the text that stands for a group in spare names. It is no longer than a group's name may be.
 fn spare_stem(group: &str) -> String {
     format!("{group:.0$}%{1:08x}", CONSUMER_GROUP_LEN_MAX - SPARE_MARK_LEN, crc32c::crc32c(group.as_bytes()))

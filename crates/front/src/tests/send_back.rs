@@ -25,10 +25,10 @@ pub(super) fn send_back(offset: i64, delay_level: i32) -> Command {
 }
 
 /// A record in the log.
-struct StoredRecord(raftmq_store::LogSlice);
+pub(super) struct StoredRecord(raftmq_store::LogSlice);
 
 impl StoredRecord {
-    fn view(&self) -> raftmq_message::RecordView<'_> {
+    pub(super) fn view(&self) -> raftmq_message::RecordView<'_> {
         raftmq_message::RecordView::parse(&self.0).unwrap()
     }
 
@@ -43,7 +43,7 @@ impl Fixture {
     }
 
     /// Waits until a queue has `count` records, and returns the newest one.
-    async fn wait_for_records(&self, topic: &str, queue_id: u32, count: u64) -> StoredRecord {
+    pub(super) async fn wait_for_records(&self, topic: &str, queue_id: u32, count: u64) -> StoredRecord {
         let queue = || self.group.store().queue(topic, queue_id);
         self.wait_until(|_| queue().is_some_and(|queue| queue.max_offset() == count)).await;
         let unit = queue().unwrap().get(count - 1).unwrap();

@@ -150,11 +150,13 @@ pub(crate) fn takes_retry(
                     .is_none()
         }
     };
-    // Only some dead letters can be recognized, so their reader leaves a retry only to a subscriber of its topic.
-    let is_for_others = || {
-        own.filter(origin).is_none()
-            && variants.iter().any(|variant| variant.get(origin).is_some())
-            && record.property(names::DLQ_ORIGIN_TOPIC).is_none()
+    // A retry that a client has stored by itself may be of a dead letter, so it is left only to a consumer that wants it.
+    let mut is_for_others = || {
+        record.property(names::READ_FROM).is_none()
+            && variants
+                .iter()
+                .filter_map(|variant| variant.filter(origin))
+                .any(|filter| filter.matches_record(record, work))
     };
     takes
         || reads_kind(state, own, QueueKind::LightQueue)

@@ -8,11 +8,12 @@ use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 use raftmq_raft::{Change, Purpose};
 
 use super::backlog::Backlog;
-use super::retries::{Destination, Retries, skipped_topic};
+use super::retries::{Destination, Retries};
 use crate::consume::skips::{SPANS_MAX, spans_of, with_jumps};
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, Leadership};
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::retried_topic;
 use crate::queue::retry_queues::{GroupTopic, is_shared, popped_topic, popping_owners, retry_queue_count};
 use crate::state::{
     BaseTopic, BypassCommand, Bypasses, DEFERRED_PER_COMMAND_MAX, Deferred, DeferredCommand, Named,
@@ -219,9 +220,7 @@ impl Retries {
         offsets: impl Iterator<Item = u64>,
     ) -> impl Iterator<Item = Result<u64, Error>> {
         let of_topic = move |offset| {
-            self.read_own(queue, offset, |record| {
-                (skipped_topic(self.replica.state(), &queue.group, record)? == topic).then_some(offset)
-            })
+            self.read_own(queue, offset, |record| (retried_topic(record)? == topic).then_some(offset))
         };
         offsets.map(of_topic).filter_map(Result::transpose)
     }
@@ -250,7 +249,7 @@ impl Retries {
         let mut count = 0;
         let is_own = |waiting: RecordView<'_>| {
             waiting.property(names::REAL_TOPIC) == Some(&pulled)
-                && (topic.is_none() || waiting.property(names::RETRY_TOPIC) == topic)
+                && (topic.is_none() || retried_topic(&waiting) == topic)
                 && !state.retry_cutoffs.cancel(&waiting)
         };
         for queue_id in 0..state.topics.get(SCHEDULE_TOPIC).map_or(0, |levels| levels.queues()) {

@@ -5,8 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
-use raftmq_message::properties::names;
-use raftmq_message::topic::{dlq_topic, group_of_dlq_topic, retry_topic};
+use raftmq_message::topic::{dlq_topic, group_of_dlq_topic, is_dead_letter_queue, retry_topic};
 use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 
@@ -18,6 +17,7 @@ use crate::metadata::TopicRegistry;
 use crate::produce::send::{FailedDelivery, SendEncoder};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::retried_topic;
 use crate::queue::retry_queues::{GroupTopic, addressee, is_retry_queue, retry_queue_count};
 use crate::replica::Replica;
 use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
@@ -203,10 +203,9 @@ impl Retries {
     /// Returns the topic for the copy of a retry; `None` if it is dropped.
     fn target_of(&self, group: &str, record: &RecordView<'_>, to: &Destination) -> Option<String> {
         let state = self.replica.state();
-        let is_skipped = |topic: &String| skipped_topic(state, group, record).as_ref() == Some(topic);
         let can_be_popped = |topic: &String| !is_retry_queue(topic) && state.topics.has(topic);
         match to {
-            Destination::Pulled { except: Some(except) } if is_skipped(except) => None,
+            Destination::Pulled { except: Some(except) } if retried_topic(record) == Some(except) => None,
             Destination::Pulled { .. } => Some(retry_topic(group)),
             Destination::Popped => Some(match likely_topic(state, group, record).filter(can_be_popped) {
                 Some(topic) => self.queue_for(GroupTopic { group, topic: &topic }),
@@ -232,35 +231,19 @@ impl Retries {
     }
 }
 
-/// Returns the topic in which a group has probably got a retried message first. A retry names the producer's topic,
-/// even if the group has read the message among the dead letters of another group.
+/// Returns [`retried_topic`], or the dead letters of another group if the group reads those instead of that topic. This
+/// is a guess, so it may decide where a retry goes, but not that it is given up.
 pub(super) fn likely_topic(state: &State, group: &str, retry: &RecordView<'_>) -> Option<String> {
-    if let Some(pair) = GroupTopic::of_retry(retry) {
-        return Some(pair.topic.to_owned());
-    }
-    let named = retry.property(names::RETRY_TOPIC)?;
-    Some(dead_letter_sources(state, group, named).pop_first().unwrap_or_else(|| named.to_owned()))
-}
-
-/// Returns the topic under whose name an operator gives up a retry. Unlike [`likely_topic`], it needs proof to
-/// choose a topic of dead letters.
-pub(super) fn skipped_topic(state: &State, group: &str, retry: &RecordView<'_>) -> Option<String> {
-    if let Some(pair) = GroupTopic::of_retry(retry) {
-        return Some(pair.topic.to_owned());
-    }
-    let named = retry.property(names::RETRY_TOPIC)?;
-    let sources = retry.property(names::DLQ_ORIGIN_TOPIC).map(|_| dead_letter_sources(state, group, named));
-    let only_source = sources.filter(|all| all.len() == 1).and_then(|mut all| all.pop_first());
-    Some(only_source.unwrap_or_else(|| named.to_owned()))
-}
-
-/// Returns the dead-letter topics of other groups that a group reads, unless it reads the topic `named` itself.
-fn dead_letter_sources(state: &State, group: &str, named: &str) -> BTreeSet<String> {
-    if state.offsets.has_begun(group, named) {
-        return BTreeSet::new();
-    }
-    let topics = state.offsets.of_group(group).into_iter().map(|commit| commit.topic);
-    topics.filter(|topic| group_of_dlq_topic(topic).is_some_and(|owner| owner != group)).collect()
+    let named = retried_topic(retry)?;
+    let is_certain = GroupTopic::of_retry(retry).is_some()
+        || is_dead_letter_queue(named)
+        || state.offsets.has_begun(group, named);
+    let others = if is_certain { Vec::new() } else { state.offsets.of_group(group) };
+    let dead_letters = others
+        .into_iter()
+        .map(|commit| commit.topic)
+        .find(|topic| group_of_dlq_topic(topic).is_some_and(|owner| owner != group));
+    Some(dead_letters.unwrap_or_else(|| named.to_owned()))
 }
 
 fn start_command(group: &str, topic: &str, offsets: Vec<(u32, u64)>) -> PopCommand {

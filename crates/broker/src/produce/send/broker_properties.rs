@@ -18,6 +18,8 @@ pub(super) fn is_broker_property(name: &str, kind: QueueKind) -> bool {
         names::ORIGIN_GROUP | names::INTERRUPTED_DELIVERIES => true,
         // This decides who may read a copy.
         names::GUARDED_TOPIC => true,
+        // This decides which reset or discard gives up a retry.
+        names::READ_FROM => true,
         // A consumer would acknowledge with this receipt instead of the one that it gets.
         names::POP_CK => true,
         // A reader of a light queue takes this for its offset there.

@@ -7,7 +7,7 @@ use raftmq_message::{RecordParts, RecordView};
 
 use super::records::{RecordBuffer, SendSettings};
 use super::redirect::Redirect;
-use super::send_back::{append_copy, dead_letter_redirect, origin_topic, properties_with_origin};
+use super::send_back::{append_copy, dead_letter_redirect, origin_topic, properties_of_retry};
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
 use crate::queue::light_queues::light_queues_of;
@@ -111,7 +111,7 @@ impl<'a> FailedDelivery<'a> {
         let mut added = vec![(names::ORIGIN_GROUP, self.group)];
         added.extend(first_pop.as_deref().map(|ms| (names::FIRST_POP_TIME, ms)));
         added.extend(interruptions.as_deref().map(|count| (names::INTERRUPTED_DELIVERIES, count)));
-        properties_with_origin(record, &added)
+        properties_of_retry(record, &added)
     }
 
     fn encode(

@@ -14,7 +14,8 @@ use super::failed_delivery::POPPED_FROM;
 use super::records::{EncodedSend, RecordBuffer, SendError, SendSettings};
 use super::redirect::Redirect;
 use super::send_back::{
-    append_copy, name_subscribed_topic, origin_message_id, origin_topic, properties_with_origin, retry_queue,
+    append_copy, name_subscribed_topic, origin_message_id, origin_topic, properties_of_retry,
+    properties_with_origin, retry_queue,
 };
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
@@ -129,8 +130,8 @@ pub(super) fn encode_resend(
         }
     }
     added.extend((destination != Destination::Retries).then_some((names::ORIGIN_GROUP, group)));
-    let mut properties =
-        properties::remove_all(&properties_with_origin(dead_letter, &added), &OUTDATED_PROPERTIES);
+    let properties_of = if is_own { properties_with_origin } else { properties_of_retry };
+    let mut properties = properties::remove_all(&properties_of(dead_letter, &added), &OUTDATED_PROPERTIES);
     // The consumers may be stopped, so their language is unknown.
     if destination == Destination::Retries && !is_own {
         name_subscribed_topic(&mut properties, dead_letter);

@@ -114,7 +114,7 @@ fn retry_redirect(
         0 => FIRST_RETRY_LEVEL.saturating_add(record.reconsume_times()),
         level => level,
     };
-    let mut list = properties_with_origin(record, &[]);
+    let mut list = properties_of_retry(record, &[]);
     if send_back.needs_subscribed_topic {
         name_subscribed_topic(&mut list, record);
     }
@@ -172,6 +172,12 @@ pub(super) fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &s
         properties::append(&mut list, name, value);
     }
     list
+}
+
+/// Returns [`properties_with_origin`], which for a dead letter also say where its consumer has read it.
+pub(super) fn properties_of_retry(record: &RecordView<'_>, added: &[(&str, &str)]) -> String {
+    let source = is_dead_letter_queue(record.topic()).then_some((names::READ_FROM, record.topic()));
+    properties_with_origin(record, &[added, source.as_slice()].concat())
 }
 
 /// Appends a copy of the message with its body unchanged, compressed or not.

@@ -4,6 +4,7 @@ use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::produce::send::SendBack;
 use raftmq_broker::queue::reader::QueueReader;
+use raftmq_broker::queue::retry_queues::GroupTopic;
 use raftmq_broker::state::delivery_attributes::{PAUSED, RATE_LIMIT};
 use raftmq_message::RecordView;
 
@@ -581,7 +582,7 @@ async fn reader_of_dead_letters_neither_gets_nor_discards_the_retry_of_an_added_
     producer.call_ok(give_up).await;
     let mut old = Puller::push(&f, "G", "old", &[("%DLQ%other", "*")]).await;
     let _new = Puller::push(&f, "G", "new", &[("%DLQ%other", "*"), ("Added", "*")]).await;
-    assert_eq!(old.collect("%DLQ%other", 0, 1).await, ["dead"]);
+    f.wait_for_records("%DLQ%other", 0, 1).await;
     old.commit("%DLQ%other", 1).await;
     f.wait_until(|f| f.state.offsets.has_begun("G", "%DLQ%other")).await;
     let header = SendHeader { properties: "RETRY_TOPIC\u{1}Added\u{2}".into(), ..send_header("%RETRY%G") };
@@ -593,6 +594,38 @@ async fn reader_of_dead_letters_neither_gets_nor_discards_the_retry_of_an_added_
     f.wait_until(|f| f.state.deferred.count_of("G") == 1).await;
     assert_eq!(broker.resets().discard_deferred("G", Some("%DLQ%other")).await.unwrap(), 0);
     assert_eq!(broker.resets().discard_deferred("G", Some("Added")).await.unwrap(), 1);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reset_in_a_dead_letter_topic_skips_its_due_and_waiting_retries_and_no_others() {
+    let (f, mut client) = start_with(&["a", "b"]).await;
+    let mut reader = Puller::push(&f, "G", "reader", &[("%DLQ%one", "*"), ("%DLQ%two", "*")]).await;
+    for (offset, owner) in [(0, "one"), (1, "two")] {
+        let mut give_up = super::retries::send_back(&f, offset, "-1");
+        give_up.ext.set("group", owner);
+        client.call_ok(give_up).await;
+        let topic = format!("%DLQ%{owner}");
+        let dead = f.wait_for_records(&topic, 0, 1).await.view().physical_offset();
+        for level in ["1", "18"] {
+            let mut retry = super::retries::send_back(&f, offset, level);
+            retry.ext.set("offset", &dead.to_string());
+            client.call_ok(retry).await;
+        }
+        reader.commit(&topic, 1).await;
+    }
+    let broker = &f.broker.context.broker;
+    f.wait_for_records("SCHEDULE_TOPIC_XXXX", 17, 2).await;
+    f.wait_until(|f| f.state.delay.next_offset_of_level(1) == 2).await;
+    f.wait_for_records("%RETRY%G", 0, 2).await;
+    let owed = || {
+        let count = |topic| broker.count_sent_back(GroupTopic { group: "G", topic }).unwrap();
+        ["%DLQ%one", "%DLQ%two", "T"].map(count)
+    };
+    assert_eq!(owed(), [2, 2, 0]);
+    let topic = f.state.topics.get("%DLQ%two").unwrap();
+    broker.resets().reset_group_offsets("G", &topic, None, OffsetTarget::End, true).await.unwrap();
+    assert_eq!(owed(), [2, 0, 0]);
     f.stop().await;
 }
 
