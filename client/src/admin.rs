@@ -289,6 +289,13 @@ impl Admin {
         tables.collect()
     }
 
+    /// Returns the table of [`Admin::runtime_info`] that the broker at one address gives. It makes only one attempt.
+    pub async fn runtime_info_at(&self, addr: &str) -> Result<BTreeMap<String, String>, ClientError> {
+        let request = Command::request(request::GET_BROKER_RUNTIME_INFO, Ext::new());
+        let answer = self.client.call_address(addr, request, self.client.config().try_timeout).await?;
+        parse_body(addr, answer).map(|KvTable { table }| table)
+    }
+
     /// Changes settings of all broker groups at run time. The names are those of `mqadmin updateBrokerConfig`.
     pub async fn update_broker_config(&self, settings: &[(&str, &str)]) -> Result<(), ClientError> {
         let text = java_properties::write(settings.iter().copied());

@@ -6,12 +6,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use raftmq_client::{Client, ClientConfig, parse_name_servers};
-use raftmq_remoting::body::{BrokerData, KvTable};
-use raftmq_remoting::codes::{request, response};
-use raftmq_remoting::{Command, Ext, fastjson};
+use raftmq_client::{Admin, Client, ClientConfig, parse_name_servers};
 use raftmq_world::World;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::http_client::group::{ClusterResponse, POLL_INTERVAL};
 
@@ -24,12 +21,13 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The answer of one name server.
 struct Listing<'a> {
     name_server: &'a String,
-    brokers: BTreeMap<String, BrokerData>,
+    /// The addresses of each broker group, with the leader's first.
+    brokers: BTreeMap<String, Vec<String>>,
 }
 
 impl Listing<'_> {
     fn addresses(&self) -> impl Iterator<Item = &String> {
-        self.brokers.values().flat_map(|broker| broker.broker_addrs.values())
+        self.brokers.values().flatten()
     }
 }
 
@@ -52,8 +50,9 @@ pub(crate) async fn leads_elsewhere(
             return false;
         }
         let namesakes = listings.iter().filter_map(|listing| listing.brokers.get(&node.broker_name));
-        let namesakes = BTreeSet::from_iter(namesakes.map(|broker| &broker.broker_addrs));
-        let ids = join_all(namesakes.iter().map(|members| group_id_of(&clients[0], members))).await;
+        let namesakes = BTreeSet::from_iter(namesakes);
+        let admin = Admin::new(clients[0].clone());
+        let ids = join_all(namesakes.iter().map(|members| group_id_of(&admin, members))).await;
         if node.group_id.is_some() && ids.into_iter().flatten().any(|id| id != node.group_id) {
             return true;
         }
@@ -98,20 +97,15 @@ async fn listings_of(clients: &[Client]) -> Vec<Listing<'_>> {
 }
 
 async fn listing_of(client: &Client) -> Option<Listing<'_>> {
-    let brokers = client.cluster_info().await.ok()?.broker_addr_table;
+    let table = client.cluster_info().await.ok()?.broker_addr_table.into_iter();
+    let brokers = table.map(|(name, broker)| (name, broker.broker_addrs.into_values().collect())).collect();
     Some(Listing { name_server: client.config().name_servers.first()?, brokers })
 }
 
 /// Returns `None` if no member answers, and `Some(None)` for a broker without a Raft group, such as RocketMQ's.
-async fn group_id_of(client: &Client, members: &BTreeMap<i64, String>) -> Option<Option<String>> {
-    let ask = async |member: &str| {
-        let connection = client.connection_within(member, MEMBER_TIMEOUT).await.ok()?;
-        let request = Command::request(request::GET_BROKER_RUNTIME_INFO, Ext::new());
-        let answer = connection.call(request, MEMBER_TIMEOUT).await.ok();
-        fastjson::parse::<KvTable>(&answer.filter(|answer| answer.code == response::SUCCESS)?.body).ok()
-    };
-    for member in members.values() {
-        if let Some(KvTable { mut table }) = ask(member).await {
+async fn group_id_of(admin: &Admin, members: &[String]) -> Option<Option<String>> {
+    for member in members {
+        if let Ok(Ok(mut table)) = timeout(MEMBER_TIMEOUT, admin.runtime_info_at(member)).await {
             return Some(table.remove("raftGroup"));
         }
     }
@@ -126,10 +120,7 @@ mod tests {
     fn partial_listing_is_no_stranger_if_it_overlaps_or_is_of_a_configured_name_server() {
         let name_servers = ["first", "second"].map(str::to_owned);
         let is_refused = |names: [&str; 2], configured: &[String]| {
-            let broker = |name: char| {
-                let broker_addrs = [(0, format!("{name}:10911"))].into();
-                (name.to_string(), BrokerData { broker_addrs, ..BrokerData::default() })
-            };
+            let broker = |name: char| (name.to_string(), vec![format!("{name}:10911")]);
             let listings = name_servers.iter().zip(names).map(|(name_server, names)| Listing {
                 name_server,
                 brokers: names.chars().map(broker).collect(),
