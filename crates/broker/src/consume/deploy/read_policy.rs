@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
+use raftmq_message::topic::is_dead_letter_queue;
 
 use super::other_filters::{OtherFilter, Presence};
 use crate::clients::Subscriptions;
@@ -137,6 +138,10 @@ pub(crate) fn takes_retry(
     record: &RecordView<'_>,
     work: &mut usize,
 ) -> bool {
+    let read_from = Some(record.topic())
+        .filter(|topic| is_dead_letter_queue(topic))
+        .or_else(|| record.property(names::READ_FROM));
+    let origin = read_from.unwrap_or(origin);
     let takes = match own.filter(origin) {
         Some(filter) => filter.matches_record(record, work),
         // Clients can name any origin, so only the topics of the consumer group count. A client whose send-back has failed stores the
@@ -151,16 +156,15 @@ pub(crate) fn takes_retry(
         }
     };
     // A retry that a client has stored by itself may be of a dead letter, so it is left only to a consumer that wants it.
-    let mut is_for_others = || {
-        record.property(names::READ_FROM).is_none()
-            && variants
-                .iter()
-                .filter_map(|variant| variant.filter(origin))
-                .any(|filter| filter.matches_record(record, work))
+    let mut is_wanted = || {
+        variants
+            .iter()
+            .filter_map(|variant| variant.filter(origin))
+            .any(|filter| filter.matches_record(record, work))
     };
     takes
         || reads_kind(state, own, QueueKind::LightQueue)
-        || reads_kind(state, own, QueueKind::DeadLetters) && !is_for_others()
+        || read_from.is_none() && reads_kind(state, own, QueueKind::DeadLetters) && !is_wanted()
 }
 
 /// Returns true for a consumer of light queues or dead letters, whose retries do not name the topic that it has subscribed to.

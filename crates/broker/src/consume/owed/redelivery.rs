@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
+use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic};
 use raftmq_raft::{Change, Purpose};
 
@@ -44,7 +45,9 @@ pub(crate) struct Redelivery {
 /// Returns the topic in which the consumer group of a queue has first met one of its messages.
 pub(crate) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a str {
     match popped_topic(&queue.group, &queue.topic) {
-        name if is_retry_queue_of(&queue.group, name) => origin_topic(record),
+        name if is_retry_queue_of(&queue.group, name) => {
+            record.property(names::READ_FROM).unwrap_or_else(|| origin_topic(record))
+        }
         name => name,
     }
 }

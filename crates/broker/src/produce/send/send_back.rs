@@ -134,7 +134,7 @@ pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redi
     let id = origin_message_id(record);
     let id = record.property(names::UNIQ_KEY).unwrap_or(&id);
     let own = [(names::DELAY, "0"), (names::DLQ_ORIGIN_TOPIC, topic), (names::DLQ_ORIGIN_MESSAGE_ID, id)];
-    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_with_origin(record, &own) }
+    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_of_retry(record, &own) }
 }
 
 /// Returns the topic to which the message was first sent. A producer can name any origin, but a dead letter from a child

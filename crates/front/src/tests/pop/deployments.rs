@@ -2,7 +2,7 @@
 
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::metadata::GroupChange;
-use raftmq_broker::produce::send::SendBack;
+use raftmq_broker::produce::send::{RecordBuffer, SendBack};
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::queue::retry_queues::GroupTopic;
 use raftmq_broker::state::delivery_attributes::{PAUSED, RATE_LIMIT};
@@ -610,6 +610,7 @@ async fn reset_in_a_dead_letter_topic_skips_its_due_and_waiting_retries_and_no_o
         for level in ["1", "18"] {
             let mut retry = super::retries::send_back(&f, offset, level);
             retry.ext.set("offset", &dead.to_string());
+            retry.ext.set("maxReconsumeTimes", "16");
             client.call_ok(retry).await;
         }
         reader.commit(&topic, 1).await;
@@ -626,6 +627,32 @@ async fn reset_in_a_dead_letter_topic_skips_its_due_and_waiting_retries_and_no_o
     let topic = f.state.topics.get("%DLQ%two").unwrap();
     broker.resets().reset_group_offsets("G", &topic, None, OffsetTarget::End, true).await.unwrap();
     assert_eq!(owed(), [2, 0, 0]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resent_dead_letter_of_a_dead_letter_waits_for_a_subscriber_of_the_topic_in_which_it_was_read() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("T", "*"), ("%DLQ%one", "*")]).await;
+    let mut new = Puller::push(&f, "G", "new", &[("T", "*"), ("%DLQ%two", "*")]).await;
+    let mut give_up = super::retries::send_back(&f, 0, "-1");
+    give_up.ext.set("group", "two");
+    client.call_ok(give_up).await;
+    let mut give_up = super::retries::send_back(&f, 0, "-1");
+    give_up
+        .ext
+        .set("offset", &f.wait_for_records("%DLQ%two", 0, 1).await.view().physical_offset().to_string());
+    client.call_ok(give_up).await;
+    let dead = f.wait_for_records("%DLQ%G", 0, 1).await;
+    let broker = &f.broker.context.broker;
+    let mut copy = RecordBuffer::default();
+    assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
+    broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+    f.wait_for_records("%RETRY%G", 0, 1).await;
+    assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec![], 1));
+    old.commit("%RETRY%G", 1).await;
+    drop(old);
+    assert_eq!(new.collect("%RETRY%G", 1, 1).await, ["a"]);
     f.stop().await;
 }
 
