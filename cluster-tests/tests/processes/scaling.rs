@@ -394,7 +394,7 @@ fn returning_broker_group_gets_the_changes_that_it_has_missed_and_keeps_its_over
     let mut overview = String::new();
     wait_until("the changes", || {
         overview = cluster.succeed(2, "cluster overview");
-        !["has missed changes", "ask again", "has not checked yet", "no leader"]
+        !["has missed changes", "ask again", "has not checked yet", "no leader", "leaves out"]
             .iter()
             .any(|text| overview.contains(text))
     });

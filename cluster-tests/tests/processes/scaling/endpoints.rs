@@ -376,12 +376,20 @@ async fn message_groups_stay_although_a_broker_group_is_down_at_the_first_send_o
     for (round, permission) in [(1, "both"), (2, "read"), (3, "both")] {
         cluster.succeed(1, &format!("topic change Parcels --permission {permission} --yes"));
         for key in 0..10 {
+            let mut status = pb::Status::default();
             let repeating = async {
-                while code(client, Method::SendMessage, &keyed(round, key)).await != Code::Ok {
+                loop {
+                    let answer: pb::SendMessageResponse =
+                        client.call(Method::SendMessage, &keyed(round, key)).await.unwrap();
+                    status = answer.status.unwrap();
+                    if status.code() == Code::Ok {
+                        break;
+                    }
                     tokio::time::sleep(TIMEOUT / 300).await;
                 }
             };
-            tokio::time::timeout(TIMEOUT, repeating).await.unwrap();
+            let outcome = tokio::time::timeout(TIMEOUT, repeating).await;
+            assert!(outcome.is_ok(), "round {round}, key {key}: {status:?}");
         }
     }
     wait_until("the same queues", || queue_lengths(&cluster, "Parcels") == [4 * of_a, 3 * (10 - of_a)]);
