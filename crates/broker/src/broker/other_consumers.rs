@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use raftmq_message::child::is_light_queue;
 use raftmq_world::hash::{HashSet, hash_of};
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +99,12 @@ impl<C: Connection> Broker<C> {
         let leadership = Leadership::current(&self.replica)?;
         let running = self.roster().running();
         let queues = self.queues.clone();
-        let compare = move |replica: &Replica| Comparison { replica, queues, running, others }.commands();
+        let delivery_control = self.delivery_control.clone();
+        let compare = move |replica: &Replica| {
+            let comparison = Comparison { replica, queues, running, others };
+            delivery_control.set_topics_elsewhere(comparison.topics_elsewhere());
+            comparison.commands()
+        };
         write_in_parts(&leadership, self.replica.read(compare).await?).await
     }
 }
@@ -143,6 +149,20 @@ impl Comparison<'_> {
             }
         }
         missing
+    }
+
+    /// Returns for each consumer group the topics that it has begun on other broker groups, and that this one lacks.
+    fn topics_elsewhere(&self) -> BTreeMap<String, Arc<BTreeSet<String>>> {
+        let mut by_group = BTreeMap::<_, Arc<BTreeSet<_>>>::new();
+        for (name, _) in self.others.iter().flat_map(|other| other.list.iter()) {
+            if let ReaderKey { group, topic, broadcaster: None } = ReaderKey::of_name(name)
+                && !is_light_queue(topic)
+                && !self.replica.state().topics.has(topic)
+            {
+                Arc::make_mut(by_group.entry(group.to_owned()).or_default()).insert(topic.to_owned());
+            }
+        }
+        by_group
     }
 
     fn has_arrived(&self, known: &AwaitedReader) -> bool {

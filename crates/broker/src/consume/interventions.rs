@@ -17,7 +17,7 @@ use crate::queue::light_queues::light_queues_of;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{addressee, is_retry_queue};
 use crate::replica::Replica;
-use crate::state::{Owners, PopQueue, Receipt};
+use crate::state::{Claims, Owners, PopQueue, Receipt};
 
 /// A skip passes at most this many earlier messages that the consumer group does not get.
 const PASSED_MESSAGES_MAX: u64 = 100_000;
@@ -179,6 +179,16 @@ impl Intervention<'_> {
         if !is_read {
             let reason = format!("{group} does not read this message in {}", message.topic());
             return refusal(ACTION, &format!("{reason}: name a message that the consumer group has got"));
+        }
+        // A retry or a dead letter can be newer than an isolation that its original has not been under.
+        let is_copy = addressee(message).is_some() || message.topic() == dlq_topic(group);
+        let claims = if is_copy { Claims::NONE } else { Claims::of(replica.state(), group) };
+        if let Some(claim) = claims.on(message, &mut 0).filter(|claim| claim.owner != Some(group)) {
+            let reason = format!(
+                "an isolated lane keeps it from {group}: deliver it to the lane {} instead, or lift the isolation",
+                claim.lane
+            );
+            return refusal(ACTION, &reason);
         }
         if self.is_filtered_out(message) {
             return refusal(ACTION, &format!("it does not match the subscription of {group}"));

@@ -45,11 +45,9 @@ pub fn addressee<'a>(record: &RecordView<'a>) -> Option<&'a str> {
     Some(GroupTopic::of_retry(record).map_or(of_name, |pair| pair.group))
 }
 
-/// Returns the topic in which a consumer group has read the message of a retry. A retry that a client has stored by
-/// itself names only the producer's topic, even if it is of a dead letter.
+/// Returns [`RecordView::failed_in`], or the popped topic for a retry in the queue of a pair.
 pub(crate) fn retried_topic<'a>(retry: &RecordView<'a>) -> Option<&'a str> {
-    let popped = GroupTopic::of_retry(retry).map(|pair| pair.topic);
-    popped.or_else(|| retry.property(names::READ_FROM)).or_else(|| retry.property(names::RETRY_TOPIC))
+    GroupTopic::of_retry(retry).map(|pair| pair.topic).or_else(|| retry.failed_in())
 }
 
 /// Returns the text that stands for a group in spare names. It is no longer than a group's name may be.

@@ -177,15 +177,16 @@ impl Isolations {
     }
 
     /// Returns the claims on the messages of a base group, whose lane set this is.
-    pub(super) fn claims(&self, base: &str, lane_set: Option<&LaneSet>) -> Claims {
-        let claim = |isolation: Arc<Isolation>| {
+    pub(super) fn claims(&self, base: &str, lane_set: Option<&Arc<LaneSet>>) -> Claims {
+        let claimant = |isolation: Arc<Isolation>| {
             let lane = &isolation.lane;
             // A canary can have taken the name of a deleted lane.
             let is_isolated = || isolation.end.is_none() || self.has(&name_of(base, lane));
             let is_running = lane_set.is_some_and(|lane_set| lane_set.is_running(lane)) && is_isolated();
-            Claim { isolation, is_running }
+            Claimant { isolation, is_running }
         };
-        Claims(self.of_base(base).into_iter().map(claim).collect())
+        let claimants: Vec<_> = self.of_base(base).into_iter().map(claimant).collect();
+        Claims { lane_set: lane_set.filter(|_| !claimants.is_empty()).cloned(), claimants }
     }
 
     /// Returns the isolations that select any of these delayed messages or dead letters, each fit for the last of their due times. The copy of a
@@ -205,36 +206,52 @@ impl Isolations {
 
 /// An isolation, together with the state of its lane.
 #[derive(Clone)]
-pub(crate) struct Claim {
-    pub(crate) isolation: Arc<Isolation>,
+struct Claimant {
+    isolation: Arc<Isolation>,
     is_running: bool,
 }
 
-impl Claim {
-    /// Returns the only consumer group that gets the claimed messages. Those of an ended lane go to nobody.
-    pub(crate) fn owner(&self) -> Option<&str> {
-        self.is_running.then_some(&self.isolation.lane)
-    }
+/// The effect of an isolation on one message.
+#[derive(Clone, Copy)]
+pub(crate) struct Claim<'a> {
+    /// The lane to which the message belongs.
+    pub(crate) lane: &'a str,
+    /// The only consumer group that gets the message. That of an ended lane goes to nobody.
+    pub(crate) owner: Option<&'a str>,
 }
 
-/// The claims in one lane set, sorted by the names of their lanes, so that all broker groups try them in the same order.
+/// The claims in one lane set.
 #[derive(Clone, Default)]
-pub(crate) struct Claims(Vec<Claim>);
+pub(crate) struct Claims {
+    /// Sorted by the names of their lanes, so that all broker groups try them in the same order.
+    claimants: Vec<Claimant>,
+    lane_set: Option<Arc<LaneSet>>,
+}
 
 impl Claims {
-    pub(crate) const NONE: Self = Self(Vec::new());
+    pub(crate) const NONE: Self = Self { claimants: Vec::new(), lane_set: None };
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.claimants.is_empty()
     }
 
     /// Returns the claim on a message, if it has one. Lanes that were running and isolated when the message was stored come first, so
     /// a new test environment can have the expression of an ended one, but gets none of its messages. Adds the estimated CPU cost to
     /// `work`.
-    pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<&Claim> {
+    pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<Claim<'_>> {
         let position = record.physical_offset().cast_unsigned();
-        let yields = |claim: &&Claim| claim.isolation.yields_at(position);
-        let mut in_order = self.0.iter().filter(|claim| !yields(claim)).chain(self.0.iter().filter(yields));
-        in_order.find(|claim| claim.isolation.selects(record, work))
+        let yields = |claimant: &&Claimant| claimant.isolation.yields_at(position);
+        let all = self.claimants.iter();
+        let mut in_order = all.clone().filter(|claimant| !yields(claimant)).chain(all.filter(yields));
+        let Claimant { isolation, is_running } =
+            in_order.find(|claimant| claimant.isolation.selects(record, work))?;
+        // A lane that is isolated late may have passed the messages that another expression had selected first.
+        if let Some(lane_set) = self.lane_set.as_ref().filter(|_| position < isolation.set_at)
+            && let Some(lane) =
+                lane_set.selected_by_expression(record, work).filter(|lane| *lane != isolation.lane)
+        {
+            return Some(Claim { lane, owner: lane_set.is_running(lane).then_some(lane) });
+        }
+        Some(Claim { lane: &isolation.lane, owner: is_running.then_some(&isolation.lane) })
     }
 }

@@ -14,8 +14,9 @@ use raftmq_world::hash::HashMap;
 use serde::{Deserialize, Serialize};
 
 use super::deferred::DEPLOYMENT_FEATURE_LEVEL;
-use super::fences::PastRule;
+use super::fences::{Fence, PastRule};
 use super::lane_rule::LaneRule;
+use super::named::Named;
 
 /// A lane keeps this many rules although its lane set has passed their messages, so that a reset finds the same owners.
 pub(crate) const LANE_RULES_KEPT: usize = 32;
@@ -27,6 +28,8 @@ pub enum LaneCommand {
     /// Says that the whole lane set has passed the messages before a physical offset. The lanes that had ended there are
     /// removed, and so are the oldest rules of the others.
     Forget { base: String, before: u64 },
+    /// Removes one lane with all its rules, although the lane set may have yet to pass their messages.
+    Remove { base: String, lane: String },
 }
 
 /// The rule of a lane from one physical offset on.
@@ -129,6 +132,11 @@ impl LaneSet {
         owner.map_or(&self.base, |(lane, _)| lane)
     }
 
+    /// Returns the lane that the rules select for a message, if its rule is an expression.
+    pub(super) fn selected_by_expression(&self, record: &RecordView<'_>, work: &mut usize) -> Option<&str> {
+        Some(self.selected_by_rules(record, work)).filter(|member| !self.may_pass_on(member, record))
+    }
+
     /// Returns true if the lane set is owed a message because the filter of this member matches it. An expression may fence off
     /// a test environment, so the filter of its lane counts only for the messages that it selects.
     pub(crate) fn counts_filter_of(&self, member: &str, record: &RecordView<'_>, work: &mut usize) -> bool {
@@ -229,8 +237,11 @@ impl Table for Lanes {
     type Outcome = ();
     type Image = Vec<LaneSet>;
 
-    fn level(_: &LaneCommand) -> FeatureLevel {
-        DEPLOYMENT_FEATURE_LEVEL
+    fn level(command: &LaneCommand) -> FeatureLevel {
+        match command {
+            LaneCommand::SetRule { .. } | LaneCommand::Forget { .. } => DEPLOYMENT_FEATURE_LEVEL,
+            LaneCommand::Remove { .. } => Fence::FEATURE_LEVEL,
+        }
     }
 
     fn apply(&self, command: LaneCommand) -> Result<(), StoreError> {
@@ -249,6 +260,9 @@ impl Table for Lanes {
             LaneCommand::Forget { base, before } => self.change_lane_set(&base, |lanes| {
                 lanes.values_mut().for_each(|epochs| drop(epochs.drain(..forgotten_count(epochs, before))));
             }),
+            LaneCommand::Remove { base, lane } => {
+                self.change_lane_set(&base, |lanes| drop(lanes.remove(&lane)))
+            }
         }
         Ok(())
     }

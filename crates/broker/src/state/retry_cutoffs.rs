@@ -44,7 +44,7 @@ impl RetryCutoffs {
     pub fn cancel(&self, waiting: &RecordView<'_>) -> bool {
         let target = (self.count() > 0).then(|| waiting.property(names::REAL_TOPIC)).flatten();
         let Some(group) = target.and_then(group_of_retry_topic) else { return false };
-        [None, waiting.property(names::READ_FROM).or_else(|| waiting.property(names::RETRY_TOPIC))]
+        [None, waiting.failed_in()]
             .into_iter()
             .filter_map(|topic| self.get(&name_of(group, topic)))
             .any(|cutoff| waiting.physical_offset().cast_unsigned() < cutoff.below)

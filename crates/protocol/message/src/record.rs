@@ -291,6 +291,13 @@ impl<'a> RecordView<'a> {
         crate::properties::get(self.properties, name)
     }
 
+    /// Returns the topic in which a consumer has read the message of this retry. A retry that a client has stored by itself names
+    /// only the producer's topic, even if it is of a dead letter.
+    pub fn failed_in(&self) -> Option<&'a str> {
+        use crate::properties::names::{READ_FROM, RETRY_TOPIC};
+        self.property(READ_FROM).or_else(|| self.property(RETRY_TOPIC))
+    }
+
     /// Returns the topic to which the message was sent, although it may wait in an internal one.
     pub fn real_topic(&self) -> &'a str {
         let is_waiting = crate::topic::WAITING_TOPICS.contains(&self.topic());

@@ -1,13 +1,16 @@
 //! [`DeliveryControl`]: the rules that pulls and pops share about which messages a reader may get, and when.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use raftmq_message::topic::retry_topic;
 
 use super::other_filters::{OtherFilter, OtherFilterCache, Presence};
 use super::pace::Pace;
 use super::read_policy::{Leftovers, OtherFilters, ReadPolicy, RetryFilter, Verdict};
+use super::retry_reader::RetryReader;
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
 use crate::queue::filter::Filter;
@@ -36,6 +39,8 @@ pub(crate) struct DeliveryControl {
     pub(crate) filters: FilterCache,
     pub(crate) pace: Pace,
     other_filters: OtherFilterCache,
+    /// For each consumer group, the topics that it has begun on other broker groups, and that this one lacks.
+    topics_elsewhere: RwLock<BTreeMap<String, Arc<BTreeSet<String>>>>,
 }
 
 impl DeliveryControl {
@@ -46,7 +51,16 @@ impl DeliveryControl {
             filters: FilterCache::default(),
             pace: Pace::default(),
             other_filters: OtherFilterCache::default(),
+            topics_elsewhere: RwLock::default(),
         }
+    }
+
+    pub(crate) fn topics_elsewhere(&self, group: &str) -> Arc<BTreeSet<String>> {
+        self.topics_elsewhere.read().get(group).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set_topics_elsewhere(&self, by_group: BTreeMap<String, Arc<BTreeSet<String>>>) {
+        *self.topics_elsewhere.write() = by_group;
     }
 
     /// Returns true if a reader gets no messages for now. `client_id` is called only if the answer depends on it. During a
@@ -121,8 +135,13 @@ impl DeliveryControl {
         if reading.kind.holds_retries_of(name, reading.topic) {
             // A consumer that does not subscribe to its retries reads this queue like any other.
             let own = own.filter(|own| own.get(reading.topic).is_some());
-            let filter = own
-                .map(|own| RetryFilter::ByOrigin { own: own.clone(), variants: audience.variants.clone() });
+            let filter = own.map(|own| {
+                RetryFilter::ByOrigin(RetryReader {
+                    own: own.clone(),
+                    variants: audience.variants.clone(),
+                    topics_elsewhere: self.topics_elsewhere(name),
+                })
+            });
             return filter.map(|filter| self.read_policy_of_retries(name, filter)).unwrap_or_default();
         }
         if !self.is_contested(name, audience) && !self.has_lane_set(name) {

@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `read_policy` | decides for each message whether a reader takes it, passes it, defers it or waits |
+//! | `retry_reader` | decides which of its consumer group's retries a consumer takes |
 //! | `delivery_control` | builds the read policy of a pull or a pop, and holds readers back |
 //! | `other_filters` | the other filters that count for a reader's consumer group |
 //! | `pace` | rate limits |
@@ -12,8 +13,10 @@ mod delivery_control;
 mod other_filters;
 mod pace;
 mod read_policy;
+mod retry_reader;
 
 pub(crate) use delivery_control::{DeliveryControl, Reading};
 pub(crate) use other_filters::OtherFilter;
 pub use pace::{Demand, Pace};
-pub(crate) use read_policy::{MessageClassifier, ReadPolicy, Verdict, reads_any_origin, takes_retry};
+pub(crate) use read_policy::{MessageClassifier, ReadPolicy, Verdict};
+pub(crate) use retry_reader::RetryReader;

@@ -7,13 +7,11 @@ use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
-use raftmq_message::topic::is_dead_letter_queue;
 
 use super::other_filters::{OtherFilter, Presence};
-use crate::clients::Subscriptions;
+use super::retry_reader::RetryReader;
 use crate::queue::filter::{Filter, RECORD_PARSE_COST, TagsCodeMatch};
-use crate::queue::kind::QueueKind;
-use crate::state::{Owners, ReaderKey, State};
+use crate::state::{Owners, State};
 
 /// If several reasons apply to a message that the reader does not take, the last variant among them wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +90,7 @@ pub(super) enum RetryFilter {
     /// The queue has the retries of one topic.
     OfTopic(Filter),
     /// The queue has the retries of all topics, and each has to match the subscription to its own topic.
-    ByOrigin { own: Arc<Subscriptions>, variants: Arc<[Arc<Subscriptions>]> },
+    ByOrigin(RetryReader),
 }
 
 /// The rules for one read besides the reader's own filter.
@@ -125,55 +123,6 @@ impl ReadPolicy {
     pub(crate) fn ignores_lanes(&self) -> bool {
         self.ignores_lanes
     }
-}
-
-/// Returns true if a consumer that pulls takes a retry of a message from the topic `origin`. `variants` has the subscriptions of
-/// all consumers of its consumer group.
-pub(crate) fn takes_retry(
-    state: &State,
-    group: &str,
-    own: &Subscriptions,
-    variants: &[Arc<Subscriptions>],
-    origin: &str,
-    record: &RecordView<'_>,
-    work: &mut usize,
-) -> bool {
-    let read_from = Some(record.topic())
-        .filter(|topic| is_dead_letter_queue(topic))
-        .or_else(|| record.property(names::READ_FROM));
-    let origin = read_from.unwrap_or(origin);
-    let takes = match own.filter(origin) {
-        Some(filter) => filter.matches_record(record, work),
-        // Clients can name any origin, so only the topics of the consumer group count. A client whose send-back has failed stores the
-        // retry on any broker group, which may have no offsets yet in a topic that a deployment adds.
-        None => {
-            !state.offsets.has_begun(group, origin)
-                && variants.iter().all(|variant| variant.get(origin).is_none())
-                && state
-                    .awaited_readers
-                    .since(ReaderKey { group, topic: origin, broadcaster: None })
-                    .is_none()
-        }
-    };
-    // A retry that a client has stored by itself may be of a dead letter, so it is left only to a consumer that wants it.
-    let mut is_wanted = || {
-        variants
-            .iter()
-            .filter_map(|variant| variant.filter(origin))
-            .any(|filter| filter.matches_record(record, work))
-    };
-    takes
-        || reads_kind(state, own, QueueKind::LightQueue)
-        || read_from.is_none() && reads_kind(state, own, QueueKind::DeadLetters) && !is_wanted()
-}
-
-/// Returns true for a consumer of light queues or dead letters, whose retries do not name the topic that it has subscribed to.
-pub(crate) fn reads_any_origin(state: &State, own: &Subscriptions) -> bool {
-    reads_kind(state, own, QueueKind::LightQueue) || reads_kind(state, own, QueueKind::DeadLetters)
-}
-
-fn reads_kind(state: &State, own: &Subscriptions, kind: QueueKind) -> bool {
-    own.topics().any(|topic| QueueKind::of(state, topic, 0) == kind)
 }
 
 /// Everything that decides about the messages of one search.
@@ -233,10 +182,9 @@ impl MessageClassifier<'_> {
         let Some((retries, otherwise)) = &self.read_policy.retries else { return Verdict::Take };
         let takes = match retries {
             RetryFilter::OfTopic(filter) => filter.matches_record(&record, work),
-            RetryFilter::ByOrigin { own, variants } => {
-                record.property(names::RETRY_TOPIC).is_none_or(|origin| {
-                    takes_retry(self.state, self.group, own, variants, origin, &record, work)
-                })
+            RetryFilter::ByOrigin(reader) => {
+                record.property(names::RETRY_TOPIC).is_none()
+                    || reader.takes(self.state, self.group, &record, work)
             }
         };
         if takes { Verdict::Take } else { *otherwise }

@@ -1,7 +1,7 @@
 //! Delivers deferred messages as retries, as soon as every consumer that could get such a retry would take it. Those of
 //! an ended lane go to its base group, and those to which their owner does not subscribe go to a member of its lane set that does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
@@ -10,13 +10,12 @@ use raftmq_raft::{Change, Purpose};
 
 use super::parts::DeployTaskParts;
 use crate::clients::{Connection, SubscriptionLookup, Subscriptions};
-use crate::consume::deploy::{reads_any_origin, takes_retry};
+use crate::consume::deploy::RetryReader;
 use crate::consume::owed::{
     Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, Retries, may_go_to_relative, origin_of,
 };
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
-use crate::produce::send::origin_topic;
 use crate::queue::filter::Filter;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{GroupTopic, is_retry_queue, is_retry_queue_of};
@@ -31,6 +30,7 @@ pub(super) struct Takers {
     /// The topics that are popped now, each with the filter of its last pop unless a consumer has registered that filter. So
     /// versions that pop in turns change nothing here.
     pops: BTreeMap<String, Option<Filter>>,
+    topics_elsewhere: Arc<BTreeSet<String>>,
 }
 
 impl Takers {
@@ -44,7 +44,8 @@ impl Takers {
         // A pop of a light queue reads no retries.
         let pops = parts.offsets.readers.pop_filters(group).into_iter();
         let pops = pops.filter(|(topic, _)| !parts.replica.is_light_queue(topic)).map(unregistered).collect();
-        Self { group: group.to_owned(), variants, pops }
+        let topics_elsewhere = parts.delivery_control.topics_elsewhere(group);
+        Self { group: group.to_owned(), variants, pops, topics_elsewhere }
     }
 
     /// Returns false if there are no consumers, or if the log has a disagreement of which this leader knows only one side yet.
@@ -96,17 +97,14 @@ impl Takers {
             let is_known = replica.state().topics.has(origin);
             pullers.peek().is_some()
                 && pullers.all(|own| {
-                    (is_own_retry && (is_known || reads_any_origin(replica.state(), own))
+                    let reader = RetryReader {
+                        own: own.clone(),
+                        variants: self.variants.clone(),
+                        topics_elsewhere: self.topics_elsewhere.clone(),
+                    };
+                    (is_own_retry && (is_known || reader.may_have_read_indirectly(replica.state(), record))
                         || own.filter(origin).is_some_and(matches))
-                        && takes_retry(
-                            replica.state(),
-                            &self.group,
-                            own,
-                            &self.variants,
-                            origin_topic(record),
-                            record,
-                            &mut 0,
-                        )
+                        && reader.takes(replica.state(), &self.group, record, &mut 0)
                 })
         };
         if is_taken { Choice::Copy(self.retry_queue(retries, origin)) } else { Choice::Keep }

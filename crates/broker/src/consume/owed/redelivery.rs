@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
-use raftmq_message::properties::names;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic};
 use raftmq_raft::{Change, Purpose};
 
@@ -12,7 +11,7 @@ use super::retries::Retries;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::LEASE_END_BYTES_MAX;
-use crate::produce::send::{FailedDelivery, origin_topic};
+use crate::produce::send::FailedDelivery;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
 use crate::replica::Replica;
@@ -45,9 +44,7 @@ pub(crate) struct Redelivery {
 /// Returns the topic in which the consumer group of a queue has first met one of its messages.
 pub(crate) fn origin_of<'a>(queue: &'a PopQueue, record: &RecordView<'a>) -> &'a str {
     match popped_topic(&queue.group, &queue.topic) {
-        name if is_retry_queue_of(&queue.group, name) => {
-            record.property(names::READ_FROM).unwrap_or_else(|| origin_topic(record))
-        }
+        name if is_retry_queue_of(&queue.group, name) => record.failed_in().unwrap_or(name),
         name => name,
     }
 }
@@ -176,8 +173,8 @@ impl<'a> IsolationGuard<'a> {
         let is_kept = match self {
             Self::All { has_ended } => !has_ended,
             Self::Claimed { claims, holder, recipient } => {
-                let claim = claims.on(record, &mut 0).filter(|claim| claim.owner() != Some(recipient))?;
-                claim.owner() == Some(holder)
+                let claim = claims.on(record, &mut 0).filter(|claim| claim.owner != Some(recipient))?;
+                claim.owner == Some(holder)
             }
         };
         Some(if is_kept { Choice::Keep } else { Choice::Drop })

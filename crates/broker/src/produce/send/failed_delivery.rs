@@ -7,7 +7,9 @@ use raftmq_message::{RecordParts, RecordView};
 
 use super::records::{RecordBuffer, SendSettings};
 use super::redirect::Redirect;
-use super::send_back::{append_copy, dead_letter_redirect, origin_topic, properties_of_retry};
+use super::send_back::{
+    append_copy, dead_letter_redirect, hand_over_redirect, origin_topic, properties_of_retry,
+};
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
 use crate::queue::light_queues::light_queues_of;
@@ -83,7 +85,9 @@ impl<'a> FailedDelivery<'a> {
         record: &RecordView<'_>,
     ) -> Result<MessageCopy, Error> {
         let dead_letters = dlq_topic(self.group);
-        let mut redirect = if topic == dead_letters {
+        let mut redirect = if topic == dead_letters && self.is_unseen {
+            hand_over_redirect(self.group, record)
+        } else if topic == dead_letters {
             dead_letter_redirect(self.group, record)
         } else {
             Redirect {

@@ -8,11 +8,15 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use raftmq_message::properties::{self, names};
+use raftmq_message::record::PROPERTIES_LEN_MAX;
 use raftmq_message::topic::{SCHEDULE_TOPIC, TIMER_TOPIC, TRANS_HALF_TOPIC, dlq_topic};
 
 use crate::error::Error;
 use crate::limits::DELAYED_MESSAGE_GROWTH_BYTES_MAX;
 use crate::produce::transactions;
+
+/// Room for the properties that the broker adds to every sent message.
+const LATER_PROPERTIES_BYTES: usize = 1024;
 
 /// The topic and queue in which a message is stored instead of its own, with the properties that it gets there.
 #[derive(Debug, PartialEq, Eq)]
@@ -186,13 +190,19 @@ pub(super) fn redirect_to_half_topic(list: &str, topic: &str, queue_id: i32) -> 
     Redirect { topic: TRANS_HALF_TOPIC.into(), queue_id: 0, properties }
 }
 
-/// Redirects to a group's dead letter topic, for a message that was sent to the group's retry topic.
+/// Redirects to a group's dead letter topic, for a message that was sent to the group's retry topic. Like other dead letters, it
+/// states its origin if there is room, by which a retry of it is recognized.
 pub(super) fn redirect_to_dead_letters(list: &str, group: &str) -> Redirect {
-    Redirect {
-        topic: dlq_topic(group).into(),
-        queue_id: 0,
-        properties: properties::set(list, names::DELAY, "-1"),
-    }
+    let plain = properties::set(list, names::DELAY, "-1");
+    let with_origin = properties::get(list, names::RETRY_TOPIC).map(|topic| {
+        let id = properties::get(list, names::UNIQ_KEY)
+            .or_else(|| properties::get(list, names::ORIGIN_MESSAGE_ID));
+        let with_topic = properties::set(&plain, names::DLQ_ORIGIN_TOPIC, topic);
+        id.map(|id| properties::set(&with_topic, names::DLQ_ORIGIN_MESSAGE_ID, id)).unwrap_or(with_topic)
+    });
+    let properties =
+        with_origin.filter(|list| list.len() + LATER_PROPERTIES_BYTES <= PROPERTIES_LEN_MAX).unwrap_or(plain);
+    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties }
 }
 
 #[cfg(test)]

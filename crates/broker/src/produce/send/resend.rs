@@ -132,6 +132,10 @@ pub(super) fn encode_resend(
     added.extend((destination != Destination::Retries).then_some((names::ORIGIN_GROUP, group)));
     let properties_of = if is_own { properties_with_origin } else { properties_of_retry };
     let mut properties = properties::remove_all(&properties_of(dead_letter, &added), &OUTDATED_PROPERTIES);
+    // A consumer group that reads its own dead letters has had this message in its first topic before.
+    if is_own && dead_letter.failed_in() == Some(dead_letter.topic()) {
+        properties = properties::remove_all(&properties, &[names::READ_FROM]);
+    }
     // The consumers may be stopped, so their language is unknown.
     if destination == Destination::Retries && !is_own {
         name_subscribed_topic(&mut properties, dead_letter);

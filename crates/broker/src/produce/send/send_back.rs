@@ -130,11 +130,24 @@ pub(super) fn name_subscribed_topic(list: &mut String, record: &RecordView<'_>) 
 }
 
 pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
+    redirect_as_dead_letter(group, record, properties_of_retry)
+}
+
+/// Like [`dead_letter_redirect`], for a dead letter that moves from a lane to its base group. No consumer has read it in between.
+pub(super) fn hand_over_redirect(group: &str, dead_letter: &RecordView<'_>) -> Redirect {
+    redirect_as_dead_letter(group, dead_letter, properties_with_origin)
+}
+
+fn redirect_as_dead_letter(
+    group: &str,
+    record: &RecordView<'_>,
+    properties_of: fn(&RecordView<'_>, &[(&str, &str)]) -> String,
+) -> Redirect {
     let topic = origin_topic(record);
     let id = origin_message_id(record);
     let id = record.property(names::UNIQ_KEY).unwrap_or(&id);
     let own = [(names::DELAY, "0"), (names::DLQ_ORIGIN_TOPIC, topic), (names::DLQ_ORIGIN_MESSAGE_ID, id)];
-    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_of_retry(record, &own) }
+    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_of(record, &own) }
 }
 
 /// Returns the topic to which the message was first sent. A producer can name any origin, but a dead letter from a child

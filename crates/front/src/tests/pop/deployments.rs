@@ -699,3 +699,91 @@ async fn deferred_retry_arrives_although_it_names_a_topic_that_its_group_has_nev
     assert_eq!(consumer.collect("%RETRY%G", 1, 1).await, ["failed"]);
     f.stop().await;
 }
+
+/// Stores a retry as a client does whose send-back has failed.
+async fn store_retry(client: &mut Client, properties: &str, body: &'static str) {
+    let properties = properties.replace('=', "\u{1}").replace(';', "\u{2}");
+    let header = SendHeader { properties: properties.into(), ..send_header("%RETRY%G") };
+    client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(body)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reader_of_dead_letters_or_light_queues_gets_its_own_retries_but_none_of_a_dropped_topic() {
+    for (source, mark) in
+        [("%DLQ%other", "DLQ_ORIGIN_TOPIC=T;"), ("%LMQ%lamp", "INNER_MULTI_DISPATCH=%LMQ%lamp;")]
+    {
+        let (f, mut client) = start_with(&["a"]).await;
+        let mut old = Puller::push(&f, "G", "old", &[(source, "*")]).await;
+        old.commit("T", 1).await;
+        f.wait_until(|f| f.state.offsets.has_begun("G", "T")).await;
+        store_retry(&mut client, "RETRY_TOPIC=T;", "dropped").await;
+        store_retry(&mut client, &format!("RETRY_TOPIC=T;{mark}"), "own").await;
+        f.wait_for_records("%RETRY%G", 0, 2).await;
+        assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec!["own".into()], 2), "{source}");
+        f.wait_until(|f| f.state.deferred.count_of("G") == 1).await;
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letter_that_a_client_stores_states_its_origin() {
+    let (f, mut client) = start_with(&[]).await;
+    let header = SendHeader {
+        properties: "RETRY_TOPIC\u{1}T\u{2}UNIQ_KEY\u{1}id\u{2}".into(),
+        reconsume_times: 99,
+        ..send_header("%RETRY%G")
+    };
+    client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
+    let dead = f.wait_for_records("%DLQ%G", 0, 1).await;
+    let origin = ["DLQ_ORIGIN_TOPIC", "DLQ_ORIGIN_MESSAGE_ID"].map(|name| dead.view().property(name));
+    assert_eq!(origin, [Some("T"), Some("id")]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_a_topic_that_only_another_broker_group_has_waits_for_its_subscribers() {
+    let (other, _) = start_with(&["a"]).await;
+    Puller::push(&other, "G", "new", &[("T", "*")]).await.commit("T", 1).await;
+    other.wait_until(|other| other.state.offsets.has_begun("G", "T")).await;
+    let mut list = raftmq_broker::ReaderList::default();
+    list.merge(other.broker.context.broker.consumer_report(&list.digests()).unwrap().readers);
+    let (f, mut client) = start_with(&[]).await;
+    let broker = &f.broker.context.broker;
+    broker.delete_topic(raftmq_broker::retain::deletion::TopicDeletion::new("T").unwrap()).await.unwrap();
+    let readers = raftmq_broker::OtherReaders { broker: "other".into(), list, since: 0, is_complete: true };
+    broker.await_readers(vec![readers]).await.unwrap();
+    let mut old = Puller::push(&f, "G", "old", &[("Kept", "*")]).await;
+    store_retry(&mut client, "RETRY_TOPIC=T;", "dropped").await;
+    store_retry(&mut client, "RETRY_TOPIC=Unknown;", "forwarded").await;
+    f.wait_for_records("%RETRY%G", 0, 2).await;
+    assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec!["forwarded".into()], 2));
+    old.commit("%RETRY%G", 2).await;
+    drop(old);
+    assert_eq!(
+        Puller::push(&f, "G", "new", &[("T", "*")]).await.collect("%RETRY%G", 2, 1).await,
+        ["dropped"]
+    );
+    other.stop().await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letter_that_its_own_group_has_failed_again_is_resent_to_the_consumers_of_its_first_topic() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut consumer = Puller::push(&f, "G", "one", &[("T", "*")]).await;
+    client.call_ok(super::retries::send_back(&f, 0, "-1")).await;
+    let mut again = super::retries::send_back(&f, 0, "-1");
+    again.ext.set("offset", &f.wait_for_records("%DLQ%G", 0, 1).await.view().physical_offset().to_string());
+    client.call_ok(again).await;
+    consumer.commit("%DLQ%G", 1).await;
+    f.wait_until(|f| f.state.offsets.has_begun("G", "%DLQ%G")).await;
+    let dead = f.wait_for_records("%DLQ%G", 0, 2).await;
+    assert_eq!(dead.view().failed_in(), Some("%DLQ%G"));
+    let broker = &f.broker.context.broker;
+    let mut copy = RecordBuffer::default();
+    assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
+    broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+    f.wait_for_records("%RETRY%G", 0, 1).await;
+    assert_eq!(consumer.pull("%RETRY%G", 0, 0).await.0, ["a"]);
+    f.stop().await;
+}

@@ -1,0 +1,80 @@
+//! [`RetryReader`]: decides which retries a consumer takes from the one queue that has those of all topics.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftmq_message::RecordView;
+use raftmq_message::properties::names;
+use raftmq_message::topic::is_dead_letter_queue;
+
+use crate::clients::Subscriptions;
+use crate::produce::send::origin_topic;
+use crate::queue::filter::Filter;
+use crate::queue::kind::QueueKind;
+use crate::state::{ReaderKey, State};
+
+/// A consumer that pulls the retries of its consumer group.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct RetryReader {
+    pub(crate) own: Arc<Subscriptions>,
+    /// The subscriptions of all consumers of its consumer group.
+    pub(crate) variants: Arc<[Arc<Subscriptions>]>,
+    /// The topics that its consumer group has begun on other broker groups, and that this one lacks.
+    pub(crate) topics_elsewhere: Arc<BTreeSet<String>>,
+}
+
+impl RetryReader {
+    /// Returns true if the consumer takes this retry, or a retry of this message.
+    pub(crate) fn takes(
+        &self,
+        state: &State,
+        group: &str,
+        record: &RecordView<'_>,
+        work: &mut usize,
+    ) -> bool {
+        let topic = source_of(record);
+        let mut matches = |filter: &Filter| filter.matches_record(record, work);
+        // Clients can name any origin, so a retry is withheld only if that is a topic of the consumer group.
+        self.own.filter(topic).map_or_else(|| !self.is_topic_of(state, group, topic), &mut matches)
+            || self.may_have_read_in_light_queue(state, record)
+            || self.may_have_read_as_dead_letter(state, record)
+                && !self.variants.iter().filter_map(|variant| variant.filter(topic)).any(matches)
+    }
+
+    /// Returns true if the consumer may have read a message under another name than the one that its retry states.
+    pub(crate) fn may_have_read_indirectly(&self, state: &State, record: &RecordView<'_>) -> bool {
+        self.may_have_read_in_light_queue(state, record) || self.may_have_read_as_dead_letter(state, record)
+    }
+
+    /// A client whose send-back has failed stores the retry on any broker group. That may lack the topic, or have no offsets in it yet.
+    fn is_topic_of(&self, state: &State, group: &str, topic: &str) -> bool {
+        state.offsets.has_begun(group, topic)
+            || self.variants.iter().any(|variant| variant.get(topic).is_some())
+            || state.awaited_readers.since(ReaderKey { group, topic, broadcaster: None }).is_some()
+            || self.topics_elsewhere.contains(topic)
+    }
+
+    fn may_have_read_in_light_queue(&self, state: &State, record: &RecordView<'_>) -> bool {
+        self.reads(state, QueueKind::LightQueue) && record.property(names::MULTI_DISPATCH).is_some()
+    }
+
+    /// A retry that a client has stored by itself keeps the properties of its dead letter, but does not name that topic.
+    fn may_have_read_as_dead_letter(&self, state: &State, record: &RecordView<'_>) -> bool {
+        self.reads(state, QueueKind::DeadLetters)
+            && record.property(names::DLQ_ORIGIN_TOPIC).is_some()
+            && !is_dead_letter_queue(source_of(record))
+    }
+
+    fn reads(&self, state: &State, kind: QueueKind) -> bool {
+        self.own.topics().any(|topic| QueueKind::of(state, topic, 0) == kind)
+    }
+}
+
+/// Returns the topic that a retry names, or that a retry of this message will name.
+fn source_of<'a>(record: &RecordView<'a>) -> &'a str {
+    match QueueKind::of_topic(record.topic()) {
+        QueueKind::DeadLetters => record.topic(),
+        kind if kind.is_retries() => record.failed_in().unwrap_or(record.topic()),
+        _ => origin_topic(record),
+    }
+}
