@@ -44,6 +44,7 @@ pub(crate) async fn leads_elsewhere(
     };
     let clients = Vec::from_iter(parse_name_servers(name_servers).iter().map(client_of));
     let deadline = Instant::now() + REGISTRATION_TIME;
+    let mut confirmed = BTreeSet::new();
     loop {
         let listings = listings_of(&clients).await;
         if listings.is_empty() {
@@ -51,10 +52,17 @@ pub(crate) async fn leads_elsewhere(
         }
         let namesakes = listings.iter().filter_map(|listing| listing.brokers.get(&node.broker_name));
         let namesakes = BTreeSet::from_iter(namesakes);
-        let admin = Admin::new(clients[0].clone());
-        let ids = join_all(namesakes.iter().map(|members| group_id_of(&admin, members))).await;
-        if node.group_id.is_some() && ids.into_iter().flatten().any(|id| id != node.group_id) {
-            return true;
+        if let Some(own_id) = &node.group_id {
+            let admin = Admin::new(clients[0].clone());
+            let unknown = Vec::from_iter(namesakes.iter().filter(|members| !confirmed.contains(**members)));
+            let answers = join_all(unknown.iter().map(|members| identify(&admin, members, own_id))).await;
+            for (members, identity) in unknown.into_iter().zip(answers) {
+                match identity {
+                    Identity::Other => return true,
+                    Identity::Own => confirmed.extend([Vec::clone(members)]),
+                    Identity::Unknown => {}
+                }
+            }
         }
         let has_stranger = has_stranger(&listings, &node.broker_name, configured);
         // A broker group without a leader may be listed nowhere.
@@ -102,14 +110,23 @@ async fn listing_of(client: &Client) -> Option<Listing<'_>> {
     Some(Listing { name_server: client.config().name_servers.first()?, brokers })
 }
 
-/// Returns `None` if no member answers, and `Some(None)` for a broker without a Raft group, such as RocketMQ's.
-async fn group_id_of(admin: &Admin, members: &[String]) -> Option<Option<String>> {
+/// What a broker group with the name of the node's own one turns out to be.
+enum Identity {
+    Own,
+    /// It has another group id, or none, as RocketMQ.
+    Other,
+    /// No member has answered.
+    Unknown,
+}
+
+async fn identify(admin: &Admin, members: &[String], own_id: &str) -> Identity {
     for member in members {
-        if let Ok(Ok(mut table)) = timeout(MEMBER_TIMEOUT, admin.runtime_info_at(member)).await {
-            return Some(table.remove("raftGroup"));
+        if let Ok(Ok(table)) = timeout(MEMBER_TIMEOUT, admin.runtime_info_at(member)).await {
+            let is_own = table.get("raftGroup").is_some_and(|id| id == own_id);
+            return if is_own { Identity::Own } else { Identity::Other };
         }
     }
-    None
+    Identity::Unknown
 }
 
 #[cfg(test)]
