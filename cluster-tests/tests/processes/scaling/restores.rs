@@ -257,3 +257,64 @@ fn one_name_server_of_another_cluster_in_a_list_stops_a_client_command() {
         assert!(!is_refused(&own.to_string()));
     }
 }
+
+#[test]
+fn backlog_of_a_deleted_canary_goes_to_the_base_group_and_not_to_a_test_lane_with_its_name() {
+    let mut cluster = with_older_backup();
+    for command in [
+        "topic create Sales --queues 1 --broker broker-b",
+        "group create ledger",
+        "offset reset ledger Sales --to first --yes",
+        "group create trial --lane-of ledger --lane-rule 100%",
+        "send Sales real",
+    ] {
+        cluster.succeed(1, command);
+    }
+    assert!(!cluster.run(1, "receive Sales --group ledger").1.contains("real"));
+    cluster.kill(4);
+    cluster.run(1, "group change trial --end-lane --yes");
+    wait_until("the deletion", || {
+        cluster.run(1, "group delete trial --yes");
+        !cluster.succeed(1, "group list").contains("trial")
+    });
+    cluster.run(1, "group create trial --lane-of ledger --lane-rule env>0");
+    cluster.start(&[4]);
+    wait_until("the send", || cluster.run(1, "send Sales fake --property env=1").0 == 0);
+    let received = cluster.succeed(1, "receive Sales --group trial");
+    assert!(received.contains("fake") && !received.contains("real"), "{received}");
+    wait_until("the backlog", || {
+        let received = cluster.succeed(1, "receive Sales --group ledger");
+        assert!(!received.contains("fake"), "{received}");
+        received.contains("real")
+    });
+}
+
+#[test]
+fn separately_founded_broker_group_gets_the_lanes_from_before_its_time() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.succeed(1, "group create ledger");
+    cluster
+        .succeed(1, "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true");
+    let [raft, name_servers] = [cluster.address(4, PortKind::Raft).to_string(), cluster.name_servers()];
+    cluster.spawn(
+        4,
+        &format!(
+            "--found --broker-name broker-x --peers 4={raft} --namesrv {name_servers} --segment-size 1MiB"
+        ),
+    );
+    wait_until("the lane", || {
+        cluster.json(1, "group show trial")["brokers"] == json!(["broker-a", "broker-x"])
+    });
+    for command in [
+        "topic create Sales --queues 1 --broker broker-x",
+        "send Sales fake --property env=1",
+        "send Sales real",
+    ] {
+        cluster.succeed(1, command);
+    }
+    for (group, own, other) in [("ledger", "real", "fake"), ("trial", "fake", "real")] {
+        let received = cluster.succeed(1, &format!("receive Sales --group {group}"));
+        assert!(received.contains(own) && !received.contains(other), "{group}: {received}");
+    }
+}

@@ -6,6 +6,7 @@ use raftmq_raft::{Purpose, Table};
 
 use super::Broker;
 use crate::clients::Connection;
+use crate::consume::deploy_task::vacate_lane;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfig;
@@ -58,6 +59,22 @@ impl<C: Connection> Broker<C> {
         Box::pin(check_deletion(&self.deploy_task_parts(), group)).await?;
         self.deletions.delete_group(deletion).await?;
         self.clients.restart_subscriptions(group);
+        Ok(())
+    }
+
+    /// Deletes an ended lane without waiting for any consumers, after its base group has got its messages. Does nothing to any
+    /// other consumer group.
+    ///
+    /// # Errors
+    /// The base group has no room for these messages, this member does not lead, or the log takes no change.
+    pub async fn vacate_lane(&self, name: &str) -> Result<(), Error> {
+        let group = self.replica.state().groups.get(name);
+        let Some(lane) = group.as_ref().and_then(|group| group.lane()).filter(|lane| lane.has_ended) else {
+            return Ok(());
+        };
+        Box::pin(vacate_lane(&self.deploy_task_parts(), name, lane.base)).await?;
+        self.deletions.delete_group(GroupDeletion { name, with_offsets: true }).await?;
+        self.clients.restart_subscriptions(name);
         Ok(())
     }
 

@@ -543,6 +543,26 @@ impl OffsetResetter {
         Box::pin(self.retries.bequeath(&mut leadership, retries, destination, is_selected)).await
     }
 
+    /// Gives a base group copies of the retries of its ended lane, and of the messages that the lane has in flight.
+    pub(crate) async fn copy_unfinished(
+        &self,
+        leadership: &mut Leadership,
+        lane: &str,
+        base: &str,
+    ) -> Result<(), Error> {
+        let lock = leadership.lock_copies().await;
+        self.replica.wait_until_visible().await;
+        let retries = self.retries.owed_retries(&lock, lane);
+        for (topic, queue_id, leases) in self.replica.state().pops.of_group(lane) {
+            if !is_retry_queue(&topic) && self.replica.state().topics.has(&topic) {
+                let offsets: Vec<_> = leases.messages_from(0).map(|(offset, _)| offset).collect();
+                self.copy_to_retries(&lock, &PopQueue::new(base, &topic, queue_id), &offsets).await?;
+            }
+        }
+        drop(lock);
+        Box::pin(self.retries.bequeath(leadership, retries, base, |_| true)).await
+    }
+
     /// Returns the commands that copy the guessed starts of `source`, for the topics that `destination` has not begun by itself. A
     /// start for which `source` is only awaited becomes a guess too, because its consumers could still choose an earlier one.
     fn copied_guesses(

@@ -39,6 +39,21 @@ impl Definition {
         settings.chain(groups).chain(modes).chain(partial.map(Self::Isolation)).collect()
     }
 
+    /// Returns the lanes that `is_selected` accepts, each after its base group.
+    pub fn lanes_of(state: &State, is_selected: impl Fn(&str) -> bool) -> Vec<Self> {
+        let mut definitions = Vec::new();
+        for group in state.groups.all() {
+            let Some(lane) = group.lane() else { continue };
+            let Some(base) = state.groups.get(lane.base).filter(|_| is_selected(&group.name)) else {
+                continue;
+            };
+            let partial = state.isolation_of(&group.name).filter(|isolation| !isolation.is_whole);
+            definitions.extend([base, group].map(Arc::unwrap_or_clone).map(Self::Group));
+            definitions.extend(partial.map(Arc::unwrap_or_clone).map(Self::Isolation));
+        }
+        definitions
+    }
+
     /// Returns the isolations that have to go with these messages to another broker group. Each message comes with the time
     /// at which it is due. Those of existing lanes are included, because the other broker group may be younger than a message.
     pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)], now_ms: i64) -> Vec<Self> {
@@ -60,6 +75,9 @@ impl ConsumerGroupRegistry {
             Definition::Setting(setting) if state.config_overrides.has(&setting.name) => Ok(()),
             Definition::Setting(setting) => {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
+            }
+            Definition::Group(group) if group.lane().is_some_and(|lane| refuses_lanes(state, lane.base)) => {
+                Ok(())
             }
             Definition::Group(group) if group.lane().is_some() && may_become_lane(state, &group.name) => {
                 self.put_group(group).await
@@ -85,4 +103,12 @@ fn may_become_lane(state: &State, name: &str) -> bool {
             && state.lanes.lane_set_of(name).is_none()
             && state.offsets.of_group(name).iter().all(|commit| is_retry_queue(&commit.topic))
     })
+}
+
+/// A broker group that was founded separately can have its own consumer group with the name of a base group.
+fn refuses_lanes(state: &State, base: &str) -> bool {
+    let is_unfit = |own: Arc<SubscriptionGroup>| {
+        own.consume_message_orderly || own.lite().is_some() || own.lane().is_some()
+    };
+    state.groups.get(base).is_some_and(is_unfit)
 }

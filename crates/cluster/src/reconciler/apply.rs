@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftmq_api::{ChangeGroup, ChangeTopic, CreateGroup, Problem, ProblemKind, Request};
+use raftmq_api::{ChangeGroup, ChangeTopic, Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
-use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, isolation_in};
 use raftmq_broker::state::{Record, RecordCommand, Scope, Subject, SubjectKind};
 use raftmq_message::topic::is_dead_letter_queue;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::deleted_lanes::{end_deleted_lane, free_name, is_replaced_lane};
 use super::retention::{attribute_keeps_less, may_keep_less, sets_longer_retention};
 use crate::member::Member;
 use crate::records::definitions::{
@@ -109,6 +109,10 @@ impl Applier {
                 .retain(|record| !is_undone_by_restore(member, record) && !is_outdated_drain(member, record));
             if let Some(first) = records.first() {
                 end_deleted_lane(member, first).await?;
+                if !free_name(member, first).await? {
+                    waiting.insert(id.1.clone());
+                    continue;
+                }
             }
             if let Some(first) = records.first()
                 && !is_spared(member, first).await?
@@ -117,10 +121,6 @@ impl Applier {
                 match &result {
                     Err(problem) if is_temporary(problem) => return Err(problem.clone()),
                     _ if is_valid(&result) => {}
-                    // An ended lane can be deleted once it has handed its messages back.
-                    _ if is_deletion(first) && later_lane(member, first).is_some() => {
-                        waiting.insert(id.1.clone());
-                    }
                     // A deletion of another subject may be what frees the disk.
                     _ if member.replica().group().check_disk_space().is_err() => {
                         waiting.insert(id.1.clone());
@@ -261,68 +261,14 @@ async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
         return Ok(false);
     }
     let deleted_ms = Deletion::of(record).time_ms();
-    if member.state().groups.get(&record.subject.name).is_some_and(|group| group.lane().is_some())
-        && later_lane(member, record).is_some()
-    {
-        return Ok(running_lane_base(member, &record.subject).is_some());
-    }
     Ok(is_restored_since(member, deleted_ms)
         || is_overridden(member, record)
+        || is_replaced_lane(member, record)
         || member.is_in_use(record.subject.clone(), deleted_ms).await?)
 }
 
-fn running_lane_base(member: &Member, subject: &Subject) -> Option<String> {
-    let group = member.state().groups.get(&subject.name).filter(|_| subject.kind == SubjectKind::Group)?;
-    group.lane().filter(|lane| !lane.has_ended).map(|lane| lane.base.to_owned())
-}
-
-/// The deletion of a lane has replaced the records of its isolation and its end, which are due even if the lane's data is spared. An ended lane
-/// cannot start again, so one that was created anew since goes on instead, unless it is a canary, which would get isolated messages.
-async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Problem> {
-    let base = running_lane_base(member, &record.subject).filter(|_| is_deletion(record));
-    if base.is_none() || is_overridden(member, record) {
-        return Ok(());
-    }
-    let deletion = Deletion::of(record);
-    let own = member.state().groups.get(&record.subject.name);
-    let is_isolated = matches!(deletion, Deletion::OfIsolatedLane { .. })
-        || own.is_some_and(|own| own.lane().is_some_and(|lane| lane.is_isolated));
-    let goes_on = |new: CreateGroup| {
-        new.lane_of == base && (!is_isolated || isolation_in(&new.attributes) == Some(true))
-    };
-    if later_lane(member, record).is_some_and(goes_on) {
-        return Ok(());
-    }
-    let change = || ChangeGroup { group: record.subject.name.clone(), ..ChangeGroup::default() };
-    let isolation = match deletion {
-        Deletion::At(_) => None,
-        Deletion::OfIsolatedLane { rule, .. } => Some(ChangeGroup {
-            lane_rule: Some(rule),
-            attributes: vec![format!("{LANE_ISOLATED}=true")],
-            ..change()
-        }),
-    };
-    for change in isolation.into_iter().chain([ChangeGroup { end_lane: true, ..change() }]) {
-        // After any other refusal, the deletion reports the running lane.
-        member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
-    }
-    Ok(())
-}
-
-fn is_overridden(member: &Member, record: &Record) -> bool {
+pub(super) fn is_overridden(member: &Member, record: &Record) -> bool {
     overrides_of(member, &record.subject).iter().any(|own| **own > *record)
-}
-
-/// Returns the creation of a lane that has taken the name of a deleted consumer group.
-fn later_lane(member: &Member, deletion: &Record) -> Option<CreateGroup> {
-    let mut records = member.records(|set| View::new(set, member.name()).of(&deletion.subject));
-    let version =
-        records.iter().find(|later| later.field == CREATION && later.version > deletion.version)?.version;
-    records.retain(|record| record.version == version);
-    match request_for(&records, |_| false)? {
-        Request::CreateGroup(new) if new.lane_of.is_some() => Some(new),
-        _ => None,
-    }
 }
 
 fn overrides_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {
@@ -335,10 +281,9 @@ fn overrides_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {
 async fn apply(member: &Member, records: &[Arc<Record>]) -> Result<Value, Problem> {
     let first = &records[0];
     let result = make_change(member, records).await;
-    let succeeds_lane = running_lane_base(member, &first.subject).is_some();
     let was_created_automatically = first.field == CREATION
         && result.as_ref().is_err_and(|problem| problem.kind == ProblemKind::Exists)
-        && (is_late(member, first) || succeeds_lane)
+        && is_late(member, first)
         && !is_restored_since(member, first.version.cast_signed())
         && overrides_of(member, &first.subject).is_empty();
     match request_for(records, |_| false)

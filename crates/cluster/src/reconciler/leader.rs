@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::apply::{Applier, is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
-use super::seeding::seed;
+use super::seeding::{give_lanes, seed};
 use crate::brokers::Brokers;
 use crate::call::{Call, Cursor, RecordQuery, Recorded};
 use crate::cluster_groups::ClusterGroups;
@@ -31,6 +31,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 const MERGE_PATIENCE: Duration = Duration::from_secs(1);
 /// The clients of a returning broker group wait this long for the records of the others, which may be down.
 const RETURN_PATIENCE: Duration = Duration::from_millis(1500);
+/// An operator's change waits this long while another broker group gets the lanes. The next round goes on with the missing ones.
+const LANES_PATIENCE: Duration = Duration::from_secs(3);
 /// An answer has this many records of its change at most. The broker groups fetch the others.
 const SENT_RECORDS_MAX: usize = 64;
 
@@ -102,6 +104,9 @@ impl Reconciler<'_> {
             applied.is_ok() && (has_heard || first_group == member.name() || member.is_copy()),
         );
         self.note_merges(&peers).await?;
+        if applied.is_ok() && (has_heard || first_group == member.name()) {
+            self.give_lanes_to_separate_groups(&peers, began).await;
+        }
         if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
             member.set_behind(self.behind(&peers.cluster_groups, version));
             self.seed_groups_of_settings(&peers).await?;
@@ -277,6 +282,27 @@ impl Reconciler<'_> {
         let recorder = self.member.recorder();
         let note = |peer: &String| roster::merged(recorder.broker, recorder.next_version().max(since), peer);
         recorder.note(merged.iter().map(note).collect()).await.map_err(unavailable)
+    }
+
+    /// Only the broker groups that have answered since `round_began` get them, so that a stopped one holds up no change.
+    async fn give_lanes_to_separate_groups(&self, peers: &Peers<'_>, round_began: Instant) {
+        let Self { brokers, member, memory } = self;
+        let layout = brokers.node.layout();
+        let is_due = |name: &&str| {
+            !peers.cluster_groups.contains(name)
+                && layout.as_ref().is_none_or(|layout| !layout.groups.contains_key(*name))
+                && memory.peers.lock().get(*name).is_some_and(|peer| peer.heard_at >= Some(round_began))
+                && !member.records(|set| roster::has_given_lanes(set, member.name(), name))
+                && self.unmerged_since_restore(peers).is_empty()
+        };
+        for name in Vec::from_iter(peers.listed().filter(is_due)) {
+            // A later change of a lane must find it there.
+            let _turn = memory.turn.lock().await;
+            if let Ok(Err(problem)) = timeout(LANES_PATIENCE, Box::pin(give_lanes(peers, member, name))).await
+            {
+                tracing::debug!(%problem, broker = name, "a separately founded broker group gets the lanes later");
+            }
+        }
     }
 
     async fn seed_groups_of_settings(&self, peers: &Peers<'_>) -> Result<(), Problem> {

@@ -4,15 +4,17 @@
 //! |---|---|
 //! | `exchange` | fetches the records of other broker groups |
 //! | `apply` | applies pending records |
+//! | `deleted_lanes` | ends and replaces the lanes whose deletion a broker group has missed |
 //! | `retention` | recognizes the values that would let stored messages expire |
 //! | `leader` | a leader's rounds, and its part in an operator's change |
-//! | `seeding` | gives a new broker group the definitions from before its time |
+//! | `seeding` | gives a new broker group the definitions from before its time, and a separately founded one the lanes |
 //! | `forgotten` | extends a restored first broker group's changes to the broker groups that its backup lacks |
 //! | `changes`, `namesakes` | take an operator's change to all broker groups |
 //! | `idle_lanes` | ends the lanes that no broker group uses |
 
 mod apply;
 mod changes;
+mod deleted_lanes;
 pub(crate) mod exchange;
 mod forgotten;
 mod idle_lanes;

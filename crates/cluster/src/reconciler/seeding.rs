@@ -3,12 +3,14 @@
 
 use raftmq_api::Problem;
 use raftmq_broker::metadata::Definition;
+use raftmq_broker::state::SubjectKind;
 use serde_json::Value;
 
+use super::apply::is_deletion;
 use super::exchange::Peers;
 use crate::call::{Call, JournalStep, Order};
 use crate::member::Member;
-use crate::records::{roster, unavailable};
+use crate::records::{View, roster, unavailable};
 
 /// A request has this many definitions at most, so that it is answered within its time limit.
 const DEFINITIONS_PER_REQUEST_MAX: usize = 100;
@@ -50,4 +52,25 @@ pub(super) async fn seed(
         catch_up().await?;
     }
     Ok(())
+}
+
+/// Gives the lanes of this broker group to one that was founded separately. It has no other definitions in common with this one, but
+/// clients use both alike. Without a lane, it would give that lane's messages to the base group, and all messages to the lane.
+pub(super) async fn give_lanes(peers: &Peers<'_>, giver: &Member, broker: &str) -> Result<(), Problem> {
+    let is_deleted = |name: &str| {
+        let records = giver.records(|set| {
+            [giver.name(), broker].map(|holder| View::new(set, holder).of(&SubjectKind::Group.named(name)))
+        });
+        records.iter().any(|records| records.last().is_some_and(|newest| is_deletion(newest)))
+    };
+    for part in
+        Definition::lanes_of(giver.state(), |name| !is_deleted(name)).chunks(DEFINITIONS_PER_REQUEST_MAX)
+    {
+        peers.brokers.call::<Value>(&peers.directory, broker, &Call::Inherit(part.to_vec())).await?;
+    }
+    let recorder = giver.recorder();
+    recorder
+        .note(vec![roster::lanes_given(giver.name(), recorder.next_version(), broker)])
+        .await
+        .map_err(unavailable)
 }

@@ -7,6 +7,7 @@ use raftmq_broker::state::{Record, RecordSet, Scope, SubjectKind};
 /// Each writer uses a field of its own, so that the earliest entry stays.
 const ENTRY_PREFIX: &str = "entered/";
 const MERGED_PREFIX: &str = "merged/";
+const LANES_PREFIX: &str = "lanes/";
 const SERVICE: &str = "service";
 const SIGHTED: &str = "sighted";
 const SEEDED: &str = "seeded";
@@ -83,6 +84,17 @@ pub(crate) fn merged(broker: &str, version: u64, peer: &str) -> Record {
 pub(crate) fn has_merged_since(set: &RecordSet, broker: &str, peer: &str, since: u64) -> bool {
     let field = format!("{MERGED_PREFIX}{peer}");
     set.of_field(&SubjectKind::Broker.named(broker), &field).any(|record| record.version >= since)
+}
+
+/// Returns the record which says that a broker group has given its lanes to `peer`, which was founded separately.
+pub(crate) fn lanes_given(broker: &str, version: u64, peer: &str) -> Record {
+    about(broker, version, &format!("{LANES_PREFIX}{peer}"), &[])
+}
+
+pub(crate) fn has_given_lanes(set: &RecordSet, broker: &str, peer: &str) -> bool {
+    let field = format!("{LANES_PREFIX}{peer}");
+    let mut given = set.of_field(&SubjectKind::Broker.named(broker), &field);
+    given.any(|record| record.version >= generation_start(set, peer))
 }
 
 pub(crate) fn service(broker: &str, version: u64, is_in_service: bool) -> Record {

@@ -26,15 +26,32 @@ use crate::state::{
     PopCommand, PopQueue, Pops, State, UNDECIDED_FEATURE_LEVEL,
 };
 
+/// The consumers of the base group whose filters decide about the backlog of an ended lane.
+#[derive(Clone)]
+pub(super) enum Heirs {
+    /// The backlog waits until all of them run.
+    Running(Takers),
+    /// The backlog cannot wait, so a message that no known filter matches is left undecided.
+    Unknown,
+}
+
+impl Heirs {
+    fn takers(&self) -> Option<&Takers> {
+        match self {
+            Self::Running(takers) => Some(takers),
+            Self::Unknown => None,
+        }
+    }
+}
+
 /// Deals with the next unread messages in each queue of an ended lane. Returns true if more are left.
 pub(super) async fn defer_unread<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
-    base: &str,
+    heirs: &Heirs,
 ) -> Result<bool, Error> {
     let state = parts.replica.state();
-    let takers = Takers::of(parts, base);
     let deferred = state.deferred.of_group(lane);
     let mut has_more = false;
     for topic in topics_of(parts.replica, lane).into_iter().filter(|topic| *topic != dlq_topic(lane)) {
@@ -43,7 +60,7 @@ pub(super) async fn defer_unread<C: Connection>(
             || deferred.iter().any(|(queue, _)| queue.topic == topic);
         if is_needed {
             for queue in parts.retries.queues_of(lane, &topic) {
-                has_more |= pass_next(parts, leadership, queue, &takers).await?;
+                has_more |= pass_next(parts, leadership, queue, heirs).await?;
             }
         } else {
             let command = OffsetCommand::ForgetTopic { group: lane.to_owned(), topic };
@@ -62,7 +79,7 @@ pub(super) async fn pass_unread_topic<C: Connection>(
 ) -> Result<bool, Error> {
     let mut has_more = false;
     for queue in parts.retries.queues_of(member, topic) {
-        has_more |= pass_next(parts, leadership, queue, &Takers::default()).await?;
+        has_more |= pass_next(parts, leadership, queue, &Heirs::Running(Takers::default())).await?;
     }
     Ok(has_more)
 }
@@ -75,7 +92,7 @@ fn find_owed(
     queue: &PopQueue,
     unread: Range<u64>,
     owners: &Owners,
-    takers: &Takers,
+    heirs: &Heirs,
     delivery_control: &DeliveryControl,
 ) -> Result<(Deferrals, u64), Error> {
     let state = retries.replica.state();
@@ -90,7 +107,12 @@ fn find_owed(
     };
     // A message that no known filter matches is passed for good, so the filters of the base group have to be known first.
     let hands_back = has_ended && !state.is_wholly_isolated(&queue.group);
-    if hands_back && !is_retry && unread.start < own_end && !takers.are_complete(state) {
+    let takers = heirs.takers();
+    if hands_back
+        && !is_retry
+        && unread.start < own_end
+        && takers.is_some_and(|takers| !takers.are_complete(state))
+    {
         return Ok((Deferrals::default(), unread.start));
     }
     let other_filters = delivery_control.other_filters(&queue.group, &queue.topic);
@@ -106,7 +128,8 @@ fn find_owed(
                 .is_none_or(|other| lane_set.counts_filter_of(other, record, &mut 0))
         };
         let counting = other_filters.iter().filter(counts).map(|other_filter| &other_filter.filter);
-        let mut filters = counting.chain(takers.filters_of(&queue.topic)).peekable();
+        let mut filters =
+            counting.chain(takers.iter().flat_map(|takers| takers.filters_of(&queue.topic))).peekable();
         filters.peek().is_none() || filters.any(|filter| filter.matches_record(record, &mut 0))
     };
     let is_own = |record: &RecordView<'_>| owners.is_owned_by(&queue.group, record, &mut 0);
@@ -114,6 +137,7 @@ fn find_owed(
         _ if is_retry && addressee(&record) == Some(&queue.group) => Verdict::Defer,
         Some(lane_set) if !is_retry && is_own(&record) => match is_wanted(lane_set, &record) {
             true => Verdict::Defer,
+            false if takers.is_none() => Verdict::LeaveUndecided,
             false => {
                 leftovers.as_ref().map_or(Verdict::Pass, |leftovers| leftovers.verdict_of(state, &record))
             }
@@ -148,7 +172,7 @@ async fn pass_next<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     queue: PopQueue,
-    takers: &Takers,
+    heirs: &Heirs,
 ) -> Result<bool, Error> {
     let DeployTaskParts { replica, retries, .. } = *parts;
     let state = replica.state();
@@ -160,10 +184,10 @@ async fn pass_next<C: Connection>(
     let rules = owners.clone();
     let source = queue.clone();
     let searched = unread.clone();
-    let takers = takers.clone();
+    let heirs = heirs.clone();
     let delivery_control = parts.delivery_control.clone();
     let (kept, end) = retries
-        .read(move |retries| find_owed(retries, &source, searched, &rules, &takers, &delivery_control))
+        .read(move |retries| find_owed(retries, &source, searched, &rules, &heirs, &delivery_control))
         .await?;
     let mut lock = leadership.lock_copies_and_commits().await;
     if end == unread.start || !state.groups.has(&queue.group) {

@@ -49,7 +49,7 @@ pub(super) async fn forget_passed_rules<C: Connection>(
     if member_behind(parts, lane_set, before).await?.is_some() {
         return Ok(false);
     }
-    Box::pin(put_up_fences(parts, &lock, lane_set, before)).await?;
+    Box::pin(put_up_fences(parts, &lock, lane_set, lane_set.rules_before(before))).await?;
     let command = LaneCommand::Forget { base: lane_set.base.clone(), before };
     lock.write(Entry::command::<Lanes>(Purpose::Consumption, &command)?).in_time().await.map(|_| true)
 }
@@ -87,17 +87,17 @@ pub(crate) async fn member_behind<'a, C: Connection>(
 }
 
 /// Stores the fences that replace the rules which are about to be forgotten.
-async fn put_up_fences<C: Connection>(
+pub(super) async fn put_up_fences<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     lock: &CopyLock<'_>,
     lane_set: &LaneSet,
-    before: u64,
+    rules: Vec<PastRule<'_>>,
 ) -> Result<(), Error> {
     if parts.replica.group().feature_level() < Fence::FEATURE_LEVEL {
         return Ok(());
     }
     let mut candidates = Vec::new();
-    for rule in lane_set.rules_before(before) {
+    for rule in rules {
         candidates.extend(fences_for(parts, lane_set, &rule).await?);
     }
     for fence in candidates {

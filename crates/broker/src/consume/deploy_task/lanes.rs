@@ -10,9 +10,10 @@ use raftmq_raft::Purpose;
 use tokio::time::Instant;
 
 use super::base_starts::await_base_group;
-use super::defer_unread::{defer_unread, pass_unread_topic};
+use super::defer_unread::{Heirs, defer_unread, pass_unread_topic};
 use super::inherited::Inherited;
 use super::parts::DeployTaskParts;
+use super::release::Takers;
 use super::take_over::take_dead_letters;
 use crate::clients::Connection;
 use crate::error::Error;
@@ -95,11 +96,7 @@ impl LaneKeeper {
     ) -> Result<bool, Error> {
         let Some(lane) = group.lane() else { return Ok(false) };
         let name = &group.name;
-        let lane_set = parts.replica.state().lanes.lane_set_of(name);
-        let topics = lane_set.as_ref().map(|_| topics_of_lane(parts, lane.base, name)).unwrap_or_default();
-        for topic in &topics {
-            begin_at_lane(parts, leadership, name, name, topic).await?;
-        }
+        let topics = begin_topics(parts, leadership, name, lane.base).await?;
         let used_at = self.used_at.entry((name.clone(), lane.has_ended)).or_insert_with(Instant::now);
         if lane.has_ended {
             let is_due = used_at.elapsed() >= LAST_COMMIT_WAIT && parts.replica.state().groups.has(lane.base);
@@ -109,11 +106,9 @@ impl LaneKeeper {
             if used_at.elapsed() >= LAST_ACK_WAIT {
                 parts.pops.interrupt_push_leases(name).await?;
             }
-            // Earlier dead letters are those of a deleted lane with the same name.
-            if let Some(dead_letters) = lane_set.and(parts.replica.state().topics.get(&dlq_topic(name))) {
-                begin_at_lane(parts, leadership, name, name, &dead_letters).await?;
-            }
-            let has_more = Box::pin(defer_unread(parts, leadership, name, lane.base)).await?;
+            begin_dead_letters(parts, leadership, name).await?;
+            let heirs = Heirs::Running(Takers::of(parts, lane.base));
+            let has_more = Box::pin(defer_unread(parts, leadership, name, &heirs)).await?;
             return Ok(Box::pin(take_dead_letters(parts, leadership, name, lane.base)).await? || has_more);
         }
         if !parts.clients.consumer_ids(name).is_empty() {
@@ -129,6 +124,34 @@ impl LaneKeeper {
             }
         }
         Ok(false)
+    }
+}
+
+/// Gives a lane offsets in the topics in which it owns messages, and returns these topics.
+pub(super) async fn begin_topics<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &Leadership,
+    lane: &str,
+    base: &str,
+) -> Result<Vec<Arc<Topic>>, Error> {
+    let lane_set = parts.replica.state().lanes.lane_set_of(lane);
+    let topics = lane_set.map(|_| topics_of_lane(parts, base, lane)).unwrap_or_default();
+    for topic in &topics {
+        begin_at_lane(parts, leadership, lane, lane, topic).await?;
+    }
+    Ok(topics)
+}
+
+/// Gives an ended lane an offset at its first dead letter. Earlier ones are those of a deleted lane with the same name.
+pub(super) async fn begin_dead_letters<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &Leadership,
+    lane: &str,
+) -> Result<(), Error> {
+    let state = parts.replica.state();
+    match state.lanes.lane_set_of(lane).and(state.topics.get(&dlq_topic(lane))) {
+        Some(dead_letters) => begin_at_lane(parts, leadership, lane, lane, &dead_letters).await,
+        None => Ok(()),
     }
 }
 

@@ -14,6 +14,7 @@
 //! | `defer_unread` | defers the messages that their owner in a lane set will not read |
 //! | `base_starts` | keeps a base group's start in a topic that a lane has begun |
 //! | `take_over` | gives a base group the dead letters and the deferred messages of an ended lane |
+//! | `vacating` | empties a lane at once, whose name another consumer group has taken |
 //! | `drains` | ends the drains of processes that have ended |
 //! | `inherited` | the consumer groups whose consumers a new leader may not know yet |
 //! | `parts` | the parts of the broker that the steps use |
@@ -32,8 +33,10 @@ mod settle;
 mod sightings;
 mod take_over;
 mod task;
+mod vacating;
 mod watch;
 
 pub(crate) use forgetting::{Straggler, member_behind};
 pub(crate) use parts::DeployTaskParts;
 pub(crate) use task::DeployTask;
+pub(crate) use vacating::vacate_lane;

@@ -453,3 +453,72 @@ async fn retry_of_a_former_expression_is_not_handed_over() {
     assert_eq!(stored_in(&f, "%RETRY%G"), 0);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lane_that_is_isolated_late_takes_no_message_from_another_expression() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let _stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    for lane in ["A", "B"] {
+        change(&f, lane, &[(LANE_BASE, "G"), (LANE_RULE, TEST_RULE)]).await.unwrap();
+    }
+    send_test(&mut producer, "earlier", LATER_MS).await;
+    change(&f, "B", &[(LANE_ISOLATED, "true")]).await.unwrap();
+    send_test(&mut producer, "later", LATER_MS).await;
+    for (lane, expected) in [("A", "earlier"), ("B", "later")] {
+        assert_eq!(Puller::push(&f, lane, lane, &[("T", "*")]).await.pull("T", 1, 0).await.0, [expected]);
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operator_can_deliver_a_test_message_again_only_to_its_lane() {
+    let (f, _, _stable) = start().await;
+    let check = |group, offset| {
+        let slice = QueueReader::new(&f.broker.context.replica, "T", 0).message_at(offset).unwrap().unwrap();
+        f.broker.context.broker.intervention(group).check_redelivery(&RecordView::parse(&slice).unwrap())
+    };
+    assert!(check("G", 1).unwrap_err().to_string().contains("an isolated lane keeps it from G"));
+    assert_eq!([check("L", 1), check("G", 2)], [Ok(()), Ok(())]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vacated_lane_leaves_its_messages_to_its_base_group_unless_it_is_isolated() {
+    for is_isolated in [false, true] {
+        let (f, mut producer) = start_with(&["before"]).await;
+        let mut stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+        let isolation = is_isolated.to_string();
+        change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, TEST_RULE), (LANE_ISOLATED, &isolation)])
+            .await
+            .unwrap();
+        for body in ["failed", "unread"] {
+            send_test(&mut producer, body, 0).await;
+        }
+        stable.commit("T", 3).await;
+        Puller::push(&f, "L", "tester", &[("T", "*")]).await.commit("T", 2).await;
+        send_back(&f, &mut producer, "18").await;
+        send_back(&f, &mut producer, "-1").await;
+        f.wait_until(|f| {
+            stored_in(f, "%DLQ%L") == 1
+                && ["G", "L"].map(|group| f.state.offsets.get(group, "T", 0)) == [Some(3), Some(2)]
+        })
+        .await;
+        drop(stable);
+        change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+        f.broker.context.broker.vacate_lane("L").await.unwrap();
+        create_lane(&f, "L").await;
+        send_test(&mut producer, "new", LATER_MS).await;
+        let mut tester = Puller::push(&f, "L", "successor", &[("T", "*")]).await;
+        let start = tester.offset("T").await;
+        assert_eq!(tester.pull("T", start, 0).await.0, ["new"]);
+        let _stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+        let expected = if is_isolated { [0, 0, 0] } else { [2, 1, 0] };
+        f.wait_until(|f| ["%RETRY%G", "%DLQ%G", "%RETRY%L"].map(|topic| stored_in(f, topic)) == expected)
+            .await;
+        assert_eq!(f.state.deferred.count_of("L"), 0);
+        if !is_isolated {
+            assert_eq!(f.wait_for_records("%DLQ%G", 0, 1).await.view().failed_in(), Some("T"));
+        }
+        f.stop().await;
+    }
+}
