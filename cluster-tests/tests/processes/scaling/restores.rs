@@ -282,11 +282,12 @@ fn backlog_of_a_deleted_canary_goes_to_the_base_group_and_not_to_a_test_lane_wit
     wait_until("the send", || cluster.run(1, "send Sales fake --property env=1").0 == 0);
     let received = cluster.succeed(1, "receive Sales --group trial");
     assert!(received.contains("fake") && !received.contains("real"), "{received}");
-    wait_until("the backlog", || {
-        let received = cluster.succeed(1, "receive Sales --group ledger");
-        assert!(!received.contains("fake"), "{received}");
-        received.contains("real")
-    });
+    // This command reads no retries, so the backlog goes on waiting for a consumer that does.
+    assert!(!cluster.run(1, "receive Sales --group ledger").1.contains("fake"));
+    assert_eq!(
+        ["ledger", "trial"].map(|group| cluster.json(1, &format!("group show {group}"))["deferred"].clone()),
+        [1, 0]
+    );
 }
 
 #[test]

@@ -76,7 +76,8 @@ impl ConsumerGroupRegistry {
             Definition::Setting(setting) => {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
-            Definition::Group(group) if group.lane().is_some_and(|lane| refuses_lanes(state, lane.base)) => {
+            // A broker group that was founded separately can have a lane with the name of this base group.
+            Definition::Group(group) if group.lane().is_some_and(|lane| state.groups.is_lane(lane.base)) => {
                 Ok(())
             }
             Definition::Group(group) if group.lane().is_some() && may_become_lane(state, &group.name) => {
@@ -103,12 +104,4 @@ fn may_become_lane(state: &State, name: &str) -> bool {
             && state.lanes.lane_set_of(name).is_none()
             && state.offsets.of_group(name).iter().all(|commit| is_retry_queue(&commit.topic))
     })
-}
-
-/// A broker group that was founded separately can have its own consumer group with the name of a base group.
-fn refuses_lanes(state: &State, base: &str) -> bool {
-    let is_unfit = |own: Arc<SubscriptionGroup>| {
-        own.consume_message_orderly || own.lite().is_some() || own.lane().is_some()
-    };
-    state.groups.get(base).is_some_and(is_unfit)
 }

@@ -414,7 +414,7 @@ fn changes() -> Vec<(&'static str, Change)> {
             }),
         ),
         ("lanes forgotten", change::<Lanes>(LaneCommand::Forget { base: "g".into(), before: 9 })),
-        ("lane removed", change::<Lanes>(LaneCommand::Remove { base: "g".into(), lane: "l".into() })),
+        ("lane removed", change::<Lanes>(LaneCommand::Remove { base: "g".into(), lane: "m".into() })),
         (
             "offsets of a topic forgotten",
             change::<Offsets>(OffsetCommand::ForgetTopic { group: "h".into(), topic: "t".into() }),

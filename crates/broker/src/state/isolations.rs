@@ -248,7 +248,7 @@ impl Claims {
         // A lane that is isolated late may have passed the messages that another expression had selected first.
         if let Some(lane_set) = self.lane_set.as_ref().filter(|_| position < isolation.set_at)
             && let Some(lane) =
-                lane_set.selected_by_expression(record, work).filter(|lane| *lane != isolation.lane)
+                lane_set.selected_by_expression(record, work).filter(|lane| *lane < isolation.lane.as_str())
         {
             return Some(Claim { lane, owner: lane_set.is_running(lane).then_some(lane) });
         }

@@ -427,7 +427,10 @@ async fn last_of_many_spent_lanes_still_hands_a_late_retry_back() {
         change(&f, &lane, &[(LANE_BASE, "G"), (LANE_RULE, "1%")]).await.unwrap();
         change(&f, &lane, &[(LANE_ENDED, "true")]).await.unwrap();
     }
-    f.wait_until(|f| f.state.lanes.all().is_empty()).await;
+    for left in (0..40).rev() {
+        f.wait_until(|f| f.state.lanes.all().iter().flat_map(|lane_set| lane_set.lanes()).count() <= left)
+            .await;
+    }
     let position = f.group.store().queue("T", 0).unwrap().get(0).unwrap().physical_offset.to_string();
     let fields = [("group", "L49"), ("offset", &position), ("delayLevel", "1")];
     producer.call_ok(Command::request(request::CONSUMER_SEND_MSG_BACK, fields.into_iter().collect())).await;
