@@ -185,7 +185,7 @@ impl Intervention<'_> {
         let claims = if is_copy { Claims::NONE } else { Claims::of(replica.state(), group) };
         if let Some(claim) = claims.on(message, &mut 0).filter(|claim| claim.owner != Some(group)) {
             let reason = format!(
-                "an isolated lane keeps it from {group}: deliver it to the lane {} instead, or lift the isolation",
+                "it belongs to the isolated lane {}, and {group} can get it only after that isolation is lifted",
                 claim.lane
             );
             return refusal(ACTION, &reason);

@@ -243,15 +243,19 @@ impl Claims {
         let yields = |claimant: &&Claimant| claimant.isolation.yields_at(position);
         let all = self.claimants.iter();
         let mut in_order = all.clone().filter(|claimant| !yields(claimant)).chain(all.filter(yields));
-        let Claimant { isolation, is_running } =
-            in_order.find(|claimant| claimant.isolation.selects(record, work))?;
-        // A lane that is isolated late may have passed the messages that another expression had selected first.
-        if let Some(lane_set) = self.lane_set.as_ref().filter(|_| position < isolation.set_at)
-            && let Some(lane) =
-                lane_set.selected_by_expression(record, work).filter(|lane| *lane < isolation.lane.as_str())
-        {
-            return Some(Claim { lane, owner: lane_set.is_running(lane).then_some(lane) });
-        }
+        let Claimant { isolation, is_running } = in_order.find(|Claimant { isolation, .. }| {
+            isolation.selects(record, work) && !self.has_earlier_owner(isolation, record, work)
+        })?;
         Some(Claim { lane: &isolation.lane, owner: is_running.then_some(&isolation.lane) })
+    }
+
+    /// Returns true if another lane's rule had selected a message before the isolation was set. The isolated lane may have passed it.
+    fn has_earlier_owner(&self, isolation: &Isolation, record: &RecordView<'_>, work: &mut usize) -> bool {
+        let lane_set =
+            self.lane_set.as_ref().filter(|_| record.physical_offset().cast_unsigned() < isolation.set_at);
+        lane_set.is_some_and(|lane_set| {
+            let owner = lane_set.selected_by_rules(record, work);
+            owner != lane_set.base && owner < isolation.lane.as_str()
+        })
     }
 }

@@ -132,11 +132,6 @@ impl LaneSet {
         owner.map_or(&self.base, |(lane, _)| lane)
     }
 
-    /// Returns the lane that the rules select for a message, if its rule is an expression.
-    pub(super) fn selected_by_expression(&self, record: &RecordView<'_>, work: &mut usize) -> Option<&str> {
-        Some(self.selected_by_rules(record, work)).filter(|member| !self.may_pass_on(member, record))
-    }
-
     /// Returns true if the lane set is owed a message because the filter of this member matches it. An expression may fence off
     /// a test environment, so the filter of its lane counts only for the messages that it selects.
     pub(crate) fn counts_filter_of(&self, member: &str, record: &RecordView<'_>, work: &mut usize) -> bool {

@@ -92,7 +92,8 @@ impl Takers {
             let mut pullers =
                 self.variants.iter().filter(|variant| variant.get(&pulled).is_some()).peekable();
             // A subscription is the proof that a consumer may read a topic, unless its own consumer group has failed there.
-            let is_own_retry = queue.group == self.group && is_retry_queue_of(&queue.group, &queue.topic);
+            let is_retry = is_retry_queue_of(&queue.group, &queue.topic);
+            let is_own_retry = is_retry && queue.group == self.group;
             // Without the topic, this broker group cannot tell whether a rollback has dropped it.
             let is_known = replica.state().topics.has(origin);
             pullers.peek().is_some()
@@ -102,7 +103,8 @@ impl Takers {
                         variants: self.variants.clone(),
                         topics_elsewhere: self.topics_elsewhere.clone(),
                     };
-                    (is_own_retry && (is_known || reader.may_have_read_indirectly(replica.state(), record))
+                    (is_own_retry && is_known
+                        || is_retry && reader.may_have_read_indirectly(record)
                         || own.filter(origin).is_some_and(matches))
                         && reader.takes(replica.state(), &self.group, record, &mut 0)
                 })

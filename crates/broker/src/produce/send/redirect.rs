@@ -197,8 +197,13 @@ pub(super) fn redirect_to_dead_letters(list: &str, group: &str) -> Redirect {
     let with_origin = properties::get(list, names::RETRY_TOPIC).map(|topic| {
         let id = properties::get(list, names::UNIQ_KEY)
             .or_else(|| properties::get(list, names::ORIGIN_MESSAGE_ID));
-        let with_topic = properties::set(&plain, names::DLQ_ORIGIN_TOPIC, topic);
-        id.map(|id| properties::set(&with_topic, names::DLQ_ORIGIN_MESSAGE_ID, id)).unwrap_or(with_topic)
+        let again = properties::get(list, names::DLQ_ORIGIN_TOPIC).map(|_| (names::DEAD_AGAIN, "true"));
+        let added =
+            [Some((names::DLQ_ORIGIN_TOPIC, topic)), id.map(|id| (names::DLQ_ORIGIN_MESSAGE_ID, id)), again];
+        added
+            .into_iter()
+            .flatten()
+            .fold(plain.clone(), |list, (name, value)| properties::set(&list, name, value))
     });
     let properties =
         with_origin.filter(|list| list.len() + LATER_PROPERTIES_BYTES <= PROPERTIES_LEN_MAX).unwrap_or(plain);

@@ -27,8 +27,10 @@ use crate::state::{State, SubscriptionGroup};
 /// A leader below this level would give a copy in a child to every consumer group.
 const CHILD_RESEND_FEATURE_LEVEL: FeatureLevel = 9;
 /// These properties describe a dead letter, and are not true of its copy.
-const OUTDATED_PROPERTIES: [&str; 4] =
-    [names::DELAY, names::RECONSUME_TIME, names::DLQ_ORIGIN_TOPIC, names::DLQ_ORIGIN_MESSAGE_ID];
+const OUTDATED_PROPERTIES: [&str; 3] = [names::DELAY, names::RECONSUME_TIME, names::DEAD_AGAIN];
+/// A copy keeps these only if its consumer group has read the message as a dead letter, because they bring it and its retries back to
+/// such a consumer.
+const ORIGIN_PROPERTIES: [&str; 2] = [names::DLQ_ORIGIN_TOPIC, names::DLQ_ORIGIN_MESSAGE_ID];
 
 /// The queue in which a consumer group gets a dead letter again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +134,9 @@ pub(super) fn encode_resend(
     added.extend((destination != Destination::Retries).then_some((names::ORIGIN_GROUP, group)));
     let properties_of = if is_own { properties_with_origin } else { properties_of_retry };
     let mut properties = properties::remove_all(&properties_of(dead_letter, &added), &OUTDATED_PROPERTIES);
+    if is_own && dead_letter.property(names::DEAD_AGAIN).is_none() {
+        properties = properties::remove_all(&properties, &ORIGIN_PROPERTIES);
+    }
     // A consumer group that reads its own dead letters has had this message in its first topic before.
     if is_own && dead_letter.failed_in() == Some(dead_letter.topic()) {
         properties = properties::remove_all(&properties, &[names::READ_FROM]);

@@ -130,7 +130,11 @@ pub(super) fn name_subscribed_topic(list: &mut String, record: &RecordView<'_>) 
 }
 
 pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
-    redirect_as_dead_letter(group, record, properties_of_retry)
+    let mut redirect = redirect_as_dead_letter(group, record, properties_of_retry);
+    if is_dead_letter_queue(record.topic()) || record.property(names::DLQ_ORIGIN_TOPIC).is_some() {
+        redirect.properties = properties::set(&redirect.properties, names::DEAD_AGAIN, "true");
+    }
+    redirect
 }
 
 /// Like [`dead_letter_redirect`], for a dead letter that moves from a lane to its base group. No consumer has read it in between.

@@ -787,3 +787,56 @@ async fn dead_letter_that_its_own_group_has_failed_again_is_resent_to_the_consum
     assert_eq!(consumer.pull("%RETRY%G", 0, 0).await.0, ["a"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_version_gets_no_retry_from_a_light_queue_or_from_dead_letters_that_only_the_new_one_reads() {
+    for (source, mark) in
+        [("%DLQ%other", "DLQ_ORIGIN_TOPIC=T;"), ("%LMQ%lamp", "INNER_MULTI_DISPATCH=%LMQ%lamp;")]
+    {
+        let (f, mut client) = start_with(&[]).await;
+        let mut old = Puller::push(&f, "G", "old", &[("%LMQ%door", "*")]).await;
+        let mut new = Puller::push(&f, "G", "new", &[(source, "*")]).await;
+        store_retry(&mut client, &format!("RETRY_TOPIC=T;{mark}"), "failed").await;
+        f.wait_for_records("%RETRY%G", 0, 1).await;
+        assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec![], 1), "{source}");
+        old.commit("%RETRY%G", 1).await;
+        drop(old);
+        assert_eq!(new.collect("%RETRY%G", 1, 1).await, ["failed"], "{source}");
+        f.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resent_dead_letter_reaches_a_reader_of_dead_letters_only_if_it_was_read_as_one() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut reader = Puller::push(&f, "G", "reader", &[("%DLQ%other", "*")]).await;
+    reader.commit("T", 1).await;
+    f.wait_until(|f| f.state.offsets.has_begun("G", "T")).await;
+    let broker = &f.broker.context.broker;
+    for (count, mark, body) in [(1, "", "dropped"), (2, "DLQ_ORIGIN_TOPIC\u{1}T\u{2}", "own")] {
+        let properties = format!("RETRY_TOPIC\u{1}T\u{2}{mark}").into();
+        let header = SendHeader { properties, reconsume_times: 99, ..send_header("%RETRY%G") };
+        client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(body)).await;
+        let dead = f.wait_for_records("%DLQ%G", 0, count).await;
+        let mut copy = RecordBuffer::default();
+        assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
+        broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+    }
+    f.wait_for_records("%RETRY%G", 0, 2).await;
+    assert_eq!(reader.pull("%RETRY%G", 0, 0).await, (vec!["own".into()], 2));
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ended_lane_hands_over_a_retry_of_a_dead_letter_that_its_client_has_stored() {
+    use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_RULE};
+    let (f, mut client) = start_with(&[]).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("%DLQ%other", "*")]).await;
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "100%")]).await.unwrap();
+    let properties = "RETRY_TOPIC\u{1}T\u{2}DLQ_ORIGIN_TOPIC\u{1}T\u{2}".into();
+    let header = SendHeader { properties, ..send_header("%RETRY%L") };
+    client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["failed"]);
+    f.stop().await;
+}

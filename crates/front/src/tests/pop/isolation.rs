@@ -455,19 +455,21 @@ async fn retry_of_a_former_expression_is_not_handed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lane_that_is_isolated_late_takes_no_message_from_another_expression() {
-    let (f, mut producer) = start_with(&["before"]).await;
-    let _stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
-    for lane in ["A", "B"] {
-        change(&f, lane, &[(LANE_BASE, "G"), (LANE_RULE, TEST_RULE)]).await.unwrap();
+async fn lane_that_is_isolated_late_takes_no_earlier_message_from_another_lane() {
+    for rule in [TEST_RULE, "100%"] {
+        let (f, mut producer) = start_with(&["before"]).await;
+        let _stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+        for (lane, rule) in [("A", rule), ("B", TEST_RULE)] {
+            change(&f, lane, &[(LANE_BASE, "G"), (LANE_RULE, rule)]).await.unwrap();
+        }
+        send_test(&mut producer, "earlier", LATER_MS).await;
+        change(&f, "B", &[(LANE_ISOLATED, "true")]).await.unwrap();
+        send_test(&mut producer, "later", LATER_MS).await;
+        for (lane, expected) in [("A", "earlier"), ("B", "later")] {
+            assert_eq!(Puller::push(&f, lane, lane, &[("T", "*")]).await.pull("T", 1, 0).await.0, [expected]);
+        }
+        f.stop().await;
     }
-    send_test(&mut producer, "earlier", LATER_MS).await;
-    change(&f, "B", &[(LANE_ISOLATED, "true")]).await.unwrap();
-    send_test(&mut producer, "later", LATER_MS).await;
-    for (lane, expected) in [("A", "earlier"), ("B", "later")] {
-        assert_eq!(Puller::push(&f, lane, lane, &[("T", "*")]).await.pull("T", 1, 0).await.0, [expected]);
-    }
-    f.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -477,7 +479,7 @@ async fn operator_can_deliver_a_test_message_again_only_to_its_lane() {
         let slice = QueueReader::new(&f.broker.context.replica, "T", 0).message_at(offset).unwrap().unwrap();
         f.broker.context.broker.intervention(group).check_redelivery(&RecordView::parse(&slice).unwrap())
     };
-    assert!(check("G", 1).unwrap_err().to_string().contains("an isolated lane keeps it from G"));
+    assert!(check("G", 1).unwrap_err().to_string().contains("belongs to the isolated lane L"));
     assert_eq!([check("L", 1), check("G", 2)], [Ok(()), Ok(())]);
     f.stop().await;
 }
