@@ -59,7 +59,7 @@ fn resize_after_a_restore_needs_every_broker_group() {
 }
 
 #[test]
-fn restored_broker_group_gets_a_later_resize_and_ends_a_deleted_lane() {
+fn restored_broker_group_gets_a_later_resize_and_removes_a_deleted_lane() {
     let mut cluster = with_older_backup();
     cluster.succeed(1, "group create ledger");
     cluster.succeed(1, "group create canary --lane-of ledger --lane-rule 5%");
@@ -74,7 +74,7 @@ fn restored_broker_group_gets_a_later_resize_and_ends_a_deleted_lane() {
     cluster.folder.expect("restore later --dir n4/groups/broker-b --id 4 --broker broker-b", 0, "");
     cluster.start(&[4]);
     wait_until("the queues", || cluster.json(4, "topic show Orders")["configs"][0]["write_queues"] == 3);
-    assert_eq!(cluster.json(4, "group show canary")["lane"]["has_ended"], true);
+    wait_until("the removal", || !cluster.succeed(4, "group list").contains("canary"));
 }
 
 #[test]
@@ -92,15 +92,17 @@ fn returning_broker_group_learns_from_the_deletion_of_a_lane_that_it_was_isolate
         cluster.run(1, "group delete trial --yes");
         !cluster.succeed(1, "group list").contains("trial")
     });
+    // The command has failed for broker-b, so an operator may well repeat it.
+    cluster.run(1, "group delete trial --yes");
     cluster.start(&[4]);
-    let lane =
-        || serde_json::from_str::<Value>(&cluster.run(4, "group show trial --json").1).unwrap_or_default();
-    wait_until("the end of the isolated lane", || {
-        let lane = &lane()["lane"];
-        lane["has_ended"] == true && lane["is_isolated"] == true
-    });
+    wait_until("the send", || cluster.run(1, "send Sales later --property env=1").0 == 0);
     let received = cluster.succeed(1, "receive Sales --group ledger");
-    assert!(received.contains("real") && !received.contains("fake"), "{received}");
+    assert!(
+        received.contains("real") && received.contains("later") && !received.contains("fake"),
+        "{received}"
+    );
+    assert_eq!(cluster.json(1, "group show ledger")["deferred"], 0);
+    assert!(!cluster.succeed(1, "group list").contains("trial"));
 }
 
 #[test]
@@ -318,4 +320,38 @@ fn separately_founded_broker_group_gets_the_lanes_from_before_its_time() {
         let received = cluster.succeed(1, &format!("receive Sales --group {group}"));
         assert!(received.contains(own) && !received.contains(other), "{group}: {received}");
     }
+}
+
+#[test]
+fn restored_broker_group_tells_a_deleted_lane_from_a_later_isolated_one_with_its_name() {
+    let mut cluster = with_older_backup();
+    for command in [
+        "topic create Sales --queues 1 --broker broker-b",
+        "group create ledger",
+        "offset reset ledger Sales --to first --yes",
+        "group create trial --lane-of ledger --lane-rule env>0",
+        "send Sales real --property env=1",
+        "backup later",
+        "offset reset ledger Sales --to last --yes",
+    ] {
+        cluster.succeed(1, command);
+    }
+    for is_last in [false, true] {
+        cluster.succeed(1, "group change trial --end-lane --yes");
+        wait_until("the deletion", || cluster.run(1, "group delete trial --yes").0 == 0);
+        if !is_last {
+            cluster.succeed(
+                1,
+                "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true",
+            );
+        }
+    }
+    cluster.kill(4);
+    fs::remove_dir_all(cluster.folder.path("n4/groups/broker-b")).unwrap();
+    cluster.folder.expect("restore later --dir n4/groups/broker-b --id 4 --broker broker-b", 0, "");
+    cluster.start(&[4]);
+    wait_until("the backlog", || {
+        let shown = cluster.run(1, "group show ledger --json").1;
+        serde_json::from_str::<Value>(&shown).is_ok_and(|group| group["deferred"] == 1)
+    });
 }

@@ -76,12 +76,20 @@ impl ConsumerGroupRegistry {
             Definition::Setting(setting) => {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
-            // A broker group that was founded separately can have a lane with the name of this base group.
-            Definition::Group(group) if group.lane().is_some_and(|lane| state.groups.is_lane(lane.base)) => {
+            Definition::Group(ref group) if let Some(lane) = group.lane() => {
+                if may_become_lane(state, &group.name) && !state.groups.is_lane(lane.base) {
+                    return self.put_group(group.clone()).await;
+                }
+                if state.groups.base_of(&group.name) != lane.base {
+                    tracing::warn!(
+                        event = "setting-differs",
+                        subject = group.name,
+                        base = lane.base,
+                        "this broker group uses the name of a lane or of its base group in another way, so it has no \
+                         such lane: repeat `raftmq group create` for that lane"
+                    );
+                }
                 Ok(())
-            }
-            Definition::Group(group) if group.lane().is_some() && may_become_lane(state, &group.name) => {
-                self.put_group(group).await
             }
             Definition::Group(group) if state.groups.has(&group.name) => Ok(()),
             Definition::Group(group) => {

@@ -11,12 +11,11 @@ use raftmq_message::topic::is_dead_letter_queue;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::deleted_lanes::{end_deleted_lane, free_name, is_replaced_lane};
+use super::deleted_lanes::remove_deleted_lane;
 use super::retention::{attribute_keeps_less, may_keep_less, sets_longer_retention};
 use crate::member::Member;
-use crate::records::definitions::{
-    CREATION, DRAIN_PREFIX, Deletion, FURTHER_CREATION, request_for, value_of,
-};
+use crate::records::definitions::{CREATION, DRAIN_PREFIX, FURTHER_CREATION, request_for, value_of};
+use crate::records::deleted_lane::DeletedLane;
 use crate::records::{Reach, View, is_of_users, unavailable};
 
 /// A broker group that is far behind lets an operator's change have its turn after this time.
@@ -107,13 +106,13 @@ impl Applier {
             let mut records = Vec::from_iter(records);
             records
                 .retain(|record| !is_undone_by_restore(member, record) && !is_outdated_drain(member, record));
-            if let Some(first) = records.first() {
-                end_deleted_lane(member, first).await?;
-                if !free_name(member, first).await? {
-                    waiting.insert(id.1.clone());
-                    continue;
-                }
+            if let Some(first) = records.first()
+                && !Box::pin(remove_deleted_lane(member, first)).await?
+            {
+                waiting.insert(id.1.clone());
+                continue;
             }
+            records.retain(|record| DeletedLane::of_record(record).is_none());
             if let Some(first) = records.first()
                 && !is_spared(member, first).await?
             {
@@ -251,7 +250,7 @@ fn is_outdated_drain(member: &Member, record: &Record) -> bool {
     drained.is_some_and(|id| is_late(member, record) && !goes_on(id))
 }
 
-fn is_late(member: &Member, record: &Record) -> bool {
+pub(super) fn is_late(member: &Member, record: &Record) -> bool {
     member.recorder().now_ms() > record.version.cast_signed().saturating_add(LATE_MS)
 }
 
@@ -260,15 +259,15 @@ async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
     if !is_deletion(record) {
         return Ok(false);
     }
-    let deleted_ms = Deletion::of(record).time_ms();
+    let deleted_ms = value_of(record).as_i64().unwrap_or(0);
     Ok(is_restored_since(member, deleted_ms)
-        || is_overridden(member, record)
-        || is_replaced_lane(member, record)
+        || is_overridden(member, &record.subject, record)
         || member.is_in_use(record.subject.clone(), deleted_ms).await?)
 }
 
-pub(super) fn is_overridden(member: &Member, record: &Record) -> bool {
-    overrides_of(member, &record.subject).iter().any(|own| **own > *record)
+/// Returns true if an operator has changed a subject on this broker group since a record.
+pub(super) fn is_overridden(member: &Member, subject: &Subject, record: &Record) -> bool {
+    overrides_of(member, subject).iter().any(|own| **own > *record)
 }
 
 fn overrides_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {

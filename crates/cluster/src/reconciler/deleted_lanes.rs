@@ -1,76 +1,58 @@
-//! Deals with a lane whose deletion this broker group has missed. It may still hold messages here, so it first only ends. It has to
-//! go at once if another consumer group has taken its name, whose consumers must neither get these messages nor wait for them.
-
-use std::sync::Arc;
+//! Removes a lane whose deletion this broker group has missed. It cannot wait for the usual end: meanwhile its isolation would withhold
+//! new messages, and a consumer group that has taken its name would get its messages or none at all.
 
 use raftmq_api::{ChangeGroup, Problem};
 use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
-use raftmq_broker::state::{Record, Subject, SubjectKind, SubscriptionGroup};
+use raftmq_broker::state::{Record, SubjectKind};
 
-use super::apply::{is_deletion, is_overridden, is_temporary};
+use super::apply::{is_deletion, is_late, is_overridden, is_temporary};
 use crate::member::Member;
-use crate::records::definitions::{CREATION, Deletion};
+use crate::records::definitions::CREATION;
+use crate::records::deleted_lane::DeletedLane;
 use crate::records::{Reach, View};
 
-fn lane_of(member: &Member, subject: &Subject) -> Option<Arc<SubscriptionGroup>> {
-    let group = member.state().groups.get(&subject.name)?;
-    (subject.kind == SubjectKind::Group && group.lane().is_some()).then_some(group)
-}
-
-fn records_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {
-    member.records(|set| View::new(set, member.name()).of(subject))
-}
-
-/// The deletion of a lane has replaced the records of its isolation and its end, which are due even if the lane's data is spared.
-pub(super) async fn end_deleted_lane(member: &Member, record: &Record) -> Result<(), Problem> {
-    let own =
-        lane_of(member, &record.subject).filter(|_| is_deletion(record) && !is_overridden(member, record));
-    let Some(lane) = own.as_ref().and_then(|own| own.lane()) else { return Ok(()) };
-    let change = || ChangeGroup { group: record.subject.name.clone(), ..ChangeGroup::default() };
-    let isolation = match Deletion::of(record) {
-        Deletion::At(_) => None,
-        Deletion::OfIsolatedLane { .. } if lane.has_ended && lane.is_isolated => None,
-        Deletion::OfIsolatedLane { rule, .. } => Some(ChangeGroup {
-            lane_rule: Some(rule),
-            attributes: vec![format!("{LANE_ISOLATED}=true")],
-            ..change()
-        }),
-    };
-    let end = (!lane.has_ended).then(|| ChangeGroup { end_lane: true, ..change() });
-    for change in isolation.into_iter().chain(end) {
-        // After any other refusal, the deletion reports the running lane.
-        member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
+/// Removes the lane, if any, that a record shows to be deleted. Returns false if the record has to wait.
+pub(super) async fn remove_deleted_lane(member: &Member, record: &Record) -> Result<bool, Problem> {
+    let last_state = DeletedLane::of_record(record);
+    let name = last_state.as_ref().map_or(&record.subject.name, |last| &last.name);
+    let subject = SubjectKind::Group.named(name);
+    let own = member.state().groups.get(name).filter(|_| record.subject.kind == SubjectKind::Group);
+    let Some(lane) = own.as_ref().and_then(|own| own.lane()) else { return Ok(true) };
+    if record.field == CREATION {
+        let earlier = member.records(|set| View::new(set, member.name()).of(&subject));
+        let is_reused = lane.has_ended && earlier.iter().any(|known| is_deletion(known) && **known < *record);
+        return if is_reused { vacate(member, name).await } else { Ok(true) };
     }
-    Ok(())
-}
-
-/// Returns true for the deletion of a lane that a later creation will take away.
-pub(super) fn is_replaced_lane(member: &Member, deletion: &Record) -> bool {
-    lane_of(member, &deletion.subject).is_some()
-        && records_of(member, &deletion.subject)
-            .iter()
-            .any(|later| later.field == CREATION && **later > *deletion)
-}
-
-/// Takes away the deleted lane whose name a creation needs. Returns false if the creation has to wait.
-pub(super) async fn free_name(member: &Member, record: &Record) -> Result<bool, Problem> {
-    let Record { subject, field, .. } = record;
-    let is_needed = field == CREATION
-        && lane_of(member, subject).is_some_and(|lane| lane.is_ended_lane())
-        && records_of(member, subject).iter().any(|earlier| is_deletion(earlier) && **earlier < *record);
-    if !is_needed {
+    if last_state.is_none() && !is_deletion(record) || is_overridden(member, &subject, record) {
         return Ok(true);
     }
-    match member.vacate_lane(&subject.name).await {
+    let change = || ChangeGroup { group: name.clone(), ..ChangeGroup::default() };
+    let isolation = last_state.as_ref().and_then(|DeletedLane { rule, is_isolated, .. }| {
+        let is_isolated = is_isolated.filter(|is_isolated| *is_isolated != lane.is_isolated)?;
+        let attributes = vec![format!("{LANE_ISOLATED}={is_isolated}")];
+        Some(ChangeGroup { lane_rule: is_isolated.then(|| rule.clone()), attributes, ..change() })
+    });
+    let end = (!lane.has_ended).then(|| ChangeGroup { end_lane: true, ..change() });
+    for change in isolation.into_iter().chain(end) {
+        member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
+    }
+    // An operator who is still waiting gets the reason why the lane cannot be deleted yet.
+    let has_missed = !lane.has_ended || is_late(member, record) || member.replica().is_returning();
+    // Running consumers would create the lane again as an ordinary consumer group.
+    if has_missed && !member.is_in_use(subject, 0).await? { vacate(member, name).await } else { Ok(true) }
+}
+
+async fn vacate(member: &Member, name: &str) -> Result<bool, Problem> {
+    match member.vacate_lane(name).await {
         Ok(()) => Ok(true),
         Err(problem) if is_temporary(&problem) => Err(problem),
         Err(problem) => {
             tracing::warn!(
                 event = "setting-differs",
                 broker = member.name(),
-                subject = subject.name,
+                subject = name,
                 %problem,
-                "a deleted lane still has the name of a new consumer group"
+                "this broker group still has a lane that the cluster has deleted"
             );
             Ok(false)
         }

@@ -23,6 +23,7 @@ use crate::cluster_groups::ClusterGroups;
 use crate::level9;
 use crate::member::Member;
 use crate::records::definitions::{FURTHER_CREATION, Values};
+use crate::records::deleted_lane::DeletedLane;
 use crate::records::{Reach, View, is_of_users, roster, unavailable};
 
 /// A broker group that knows no other looks for one at this interval. A new one also introduces itself.
@@ -434,7 +435,11 @@ impl Reconciler<'_> {
         names: &BTreeSet<String>,
     ) -> Result<(Result<Value, Problem>, Vec<Record>), Problem> {
         let recorder = self.member.recorder();
-        let mut records = values.records(recorder.next_version(), &Scope::among(names));
+        let (version, scope) = (recorder.next_version(), Scope::among(names));
+        let lane = DeletedLane::of_request(&request, self.member.state());
+        // The lane's last state has to be applied before its deletion.
+        let mut records = values.records(version + u64::from(lane.is_some()), &scope);
+        records.extend(lane.map(|lane| lane.record(version, &scope)));
         recorder.write(RecordCommand::Propose(records.clone())).await.map_err(unavailable)?;
         let result = self.member.act(request, Reach::Own).await;
         let unknown = |error| ProblemKind::OutcomeUnknown.with(error);

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `exchange` | fetches the records of other broker groups |
 //! | `apply` | applies pending records |
-//! | `deleted_lanes` | ends and replaces the lanes whose deletion a broker group has missed |
+//! | `deleted_lanes` | removes the lanes whose deletion a broker group has missed |
 //! | `retention` | recognizes the values that would let stored messages expire |
 //! | `leader` | a leader's rounds, and its part in an operator's change |
 //! | `seeding` | gives a new broker group the definitions from before its time, and a separately founded one the lanes |

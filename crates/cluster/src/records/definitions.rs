@@ -5,7 +5,6 @@ use std::sync::Arc;
 use raftmq_api::{DeleteGroup, DeleteTopic, Request};
 use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, LANE_RULE};
 use raftmq_broker::state::{Record, Scope, State, Subject, SubjectKind};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::node::SettingCatalog;
@@ -19,29 +18,6 @@ const ISOLATED_RULE: &str = "isolated rule";
 const MODE_PREFIX: &str = "mode/";
 pub(crate) const DRAIN_PREFIX: &str = "drain/";
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";
-
-/// The value of a deletion.
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-pub(crate) enum Deletion {
-    At(i64),
-    /// A deletion replaces all records of its subject, so a broker group that has missed the isolation learns of it here.
-    OfIsolatedLane {
-        time_ms: i64,
-        rule: String,
-    },
-}
-
-impl Deletion {
-    pub(crate) fn of(record: &Record) -> Self {
-        serde_json::from_slice(&record.value).unwrap_or(Self::At(0))
-    }
-
-    pub(crate) fn time_ms(&self) -> i64 {
-        let (Self::At(time_ms) | Self::OfIsolatedLane { time_ms, .. }) = self;
-        *time_ms
-    }
-}
 
 /// New values for some fields of one subject.
 #[derive(Debug, PartialEq)]
@@ -83,18 +59,14 @@ impl Values {
             .map(|(name, value)| Self::of_setting(name, &value))
     }
 
-    /// Adds a lane's rule to its isolation, and to its deletion if it is isolated. A broker group that has missed a change of the rule
-    /// would otherwise isolate an earlier one, which may select messages of production.
+    /// Adds a lane's rule to its isolation. A broker group that has missed a change of the rule would otherwise isolate an earlier one,
+    /// which may select messages of production.
     pub(crate) fn with_isolated_rule(mut self, state: &State) -> Self {
         let group = state.groups.get(&self.subject.name).filter(|_| self.subject.kind == SubjectKind::Group);
         let Some(lane) = group.as_ref().and_then(|group| group.lane()) else { return self };
         let value_of =
             |name: &str| self.fields.iter().find(|(field, _)| field == name).map(|(_, value)| value);
-        if let Some(time_ms) = value_of("").and_then(Value::as_i64).filter(|_| lane.is_isolated) {
-            let deletion = Deletion::OfIsolatedLane { time_ms, rule: lane.rule.to_owned() };
-            self.fields = vec![(String::new(), json!(deletion))];
-        } else if value_of(&format!("{ATTRIBUTE_PREFIX}{LANE_ISOLATED}")).is_some_and(|value| value == "true")
-        {
+        if value_of(&format!("{ATTRIBUTE_PREFIX}{LANE_ISOLATED}")).is_some_and(|value| value == "true") {
             let new_rule =
                 value_of("lane_rule").or_else(|| value_of(&format!("{ATTRIBUTE_PREFIX}{LANE_RULE}")));
             let rule = new_rule.cloned().unwrap_or_else(|| lane.rule.into());
@@ -184,6 +156,7 @@ mod tests {
     use raftmq_raft::Table;
 
     use super::*;
+    use crate::records::deleted_lane::DeletedLane;
 
     #[test]
     fn records_give_back_the_values_of_their_request() {
@@ -224,7 +197,9 @@ mod tests {
         let attributes = vec![format!("{LANE_ISOLATED}=true")];
         let isolation = records(ChangeGroup { group: "L".into(), attributes, ..Default::default() }.into());
         assert_eq!(request_for(&isolation, |_| false).unwrap().parameters()["lane_rule"], "env = 'test'");
-        let deletion = Deletion::of(&records(DeleteGroup { group: "L".into(), broker: None }.into())[0]);
-        assert!(matches!(deletion, Deletion::OfIsolatedLane { time_ms: 7, rule } if rule == "env = 'test'"));
+        let deletion = DeleteGroup { group: "L".into(), broker: None }.into();
+        let last = DeletedLane::of_request(&deletion, &state).unwrap().record(1, &Scope::NONE);
+        let lane = DeletedLane::of_record(&last).unwrap();
+        assert_eq!((&*lane.name, &*lane.rule, lane.is_isolated), ("L", "env = 'test'", Some(true)));
     }
 }

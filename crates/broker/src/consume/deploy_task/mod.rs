@@ -14,7 +14,7 @@
 //! | `defer_unread` | defers the messages that their owner in a lane set will not read |
 //! | `base_starts` | keeps a base group's start in a topic that a lane has begun |
 //! | `take_over` | gives a base group the dead letters and the deferred messages of an ended lane |
-//! | `vacating` | empties a lane at once, whose name another consumer group has taken |
+//! | `vacating` | empties a lane at once, which the rest of the cluster has deleted |
 //! | `drains` | ends the drains of processes that have ended |
 //! | `inherited` | the consumer groups whose consumers a new leader may not know yet |
 //! | `parts` | the parts of the broker that the steps use |

@@ -1,4 +1,4 @@
-//! Empties an ended lane at once, because the rest of the cluster has deleted it and has given its name to another consumer group.
+//! Empties an ended lane at once, because the rest of the cluster has deleted it.
 //!
 //! The usual end of a lane waits for the consumers of its base group. Here the base group inherits the backlog as deferred and
 //! undecided messages instead. A repetition after a failure only repeats messages.
