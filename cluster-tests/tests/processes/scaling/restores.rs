@@ -350,8 +350,7 @@ fn restored_broker_group_tells_a_deleted_lane_from_a_later_isolated_one_with_its
     fs::remove_dir_all(cluster.folder.path("n4/groups/broker-b")).unwrap();
     cluster.folder.expect("restore later --dir n4/groups/broker-b --id 4 --broker broker-b", 0, "");
     cluster.start(&[4]);
-    wait_until("the backlog", || {
-        let shown = cluster.run(1, "group show ledger --json").1;
-        serde_json::from_str::<Value>(&shown).is_ok_and(|group| group["deferred"] == 1)
-    });
+    wait_until("the send", || cluster.run(1, "send Sales later --property env=1").0 == 0);
+    let received = cluster.succeed(1, "receive Sales --group ledger");
+    assert!(received.contains("real") && received.contains("later"), "{received}");
 }
