@@ -59,7 +59,7 @@ fn resize_after_a_restore_needs_every_broker_group() {
 }
 
 #[test]
-fn restored_broker_group_gets_a_later_resize_and_removes_a_deleted_lane() {
+fn restored_broker_group_gets_a_later_resize_and_ends_a_deleted_lane() {
     let mut cluster = with_older_backup();
     cluster.succeed(1, "group create ledger");
     cluster.succeed(1, "group create canary --lane-of ledger --lane-rule 5%");
@@ -74,7 +74,7 @@ fn restored_broker_group_gets_a_later_resize_and_removes_a_deleted_lane() {
     cluster.folder.expect("restore later --dir n4/groups/broker-b --id 4 --broker broker-b", 0, "");
     cluster.start(&[4]);
     wait_until("the queues", || cluster.json(4, "topic show Orders")["configs"][0]["write_queues"] == 3);
-    wait_until("the removal", || !cluster.succeed(4, "group list").contains("canary"));
+    assert_eq!(cluster.json(4, "group show canary")["lane"]["has_ended"], true);
 }
 
 #[test]
@@ -102,7 +102,9 @@ fn returning_broker_group_learns_from_the_deletion_of_a_lane_that_it_was_isolate
         "{received}"
     );
     assert_eq!(cluster.json(1, "group show ledger")["deferred"], 0);
-    assert!(!cluster.succeed(1, "group list").contains("trial"));
+    // The lane's consumers may have yet to come back, and must not become an ordinary consumer group.
+    assert_eq!(cluster.json(4, "group show trial")["lane"]["has_ended"], true);
+    wait_until("the free name", || !cluster.succeed(1, "group list").contains("trial"));
 }
 
 #[test]

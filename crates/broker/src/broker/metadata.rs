@@ -13,6 +13,7 @@ use crate::metadata::dynamic_config::DynamicConfig;
 use crate::metadata::{GroupChange, RequestModeChange};
 use crate::retain::deletion::{GroupDeletion, TopicDeletion};
 use crate::retain::lane_deletion::check_deletion;
+use crate::state::delivery_attributes::LANE_ISOLATED;
 use crate::state::{Handover, HandoverCommand, Journal, JournalCommand, LayoutCommand, LayoutTable};
 
 impl<C: Connection> Broker<C> {
@@ -63,11 +64,11 @@ impl<C: Connection> Broker<C> {
     }
 
     /// Deletes an ended lane without waiting for any consumers, after its base group has got its messages. Does nothing to any
-    /// other consumer group.
+    /// other consumer group. With `keeps_name`, an empty ended lane that is not isolated takes its place.
     ///
     /// # Errors
     /// The base group has no room for these messages, this member does not lead, or the log takes no change.
-    pub async fn vacate_lane(&self, name: &str) -> Result<(), Error> {
+    pub async fn vacate_lane(&self, name: &str, keeps_name: bool) -> Result<(), Error> {
         let group = self.replica.state().groups.get(name);
         let Some(lane) = group.as_ref().and_then(|group| group.lane()).filter(|lane| lane.has_ended) else {
             return Ok(());
@@ -75,6 +76,10 @@ impl<C: Connection> Broker<C> {
         Box::pin(vacate_lane(&self.deploy_task_parts(), name, lane.base)).await?;
         self.deletions.delete_group(GroupDeletion { name, with_offsets: true }).await?;
         self.clients.restart_subscriptions(name);
+        if let Some(mut empty) = group.filter(|_| keeps_name).map(Arc::unwrap_or_clone) {
+            empty.attributes.remove(LANE_ISOLATED);
+            Box::pin(self.consumer_groups.put_group(empty)).await?;
+        }
         Ok(())
     }
 

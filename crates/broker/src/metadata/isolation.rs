@@ -40,7 +40,7 @@ pub(super) async fn isolation_change(
     check_room(state)?;
     // A lane that is isolated later keeps the messages that its expression has selected already.
     let rule_start = lane_set.as_ref().and_then(|lane_set| lane_set.start_of_last_rule(name, lane.rule));
-    let is_whole = match (&present, lane_set) {
+    let is_whole = match (&present, &lane_set) {
         (Some(present), _) => present.is_whole,
         (None, Some(lane_set)) => lane_set.start_of(name) == rule_start,
         (None, None) => !state.groups.has(name),
@@ -50,7 +50,10 @@ pub(super) async fn isolation_change(
         physical_offset: rule_start.unwrap_or(Isolation::HERE),
         time_ms: rule_start.is_none().then_some(end.time_ms),
     };
-    let new = Isolation::new(lane.base, name, lane.rule, start, is_whole).yielding_from(yields_from);
+    let prior = lane_set.as_ref().zip(rule_start).map(|(lane_set, from)| lane_set.rules_ahead_of(name, from));
+    let new = Isolation::new(lane.base, name, lane.rule, start, is_whole)
+        .after(&prior.unwrap_or_default())
+        .yielding_from(yields_from);
     let entries = present.map(|present| present.until(end)).into_iter().chain([new]);
     Ok(Change::from_commands::<Isolations>(entries.map(NamedCommand::Put))?)
 }

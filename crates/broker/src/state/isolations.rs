@@ -1,12 +1,14 @@
 //! The table of isolations. An *isolation* is the expression of an isolated lane, such as that of a test environment. No other
 //! member of the lane set gets a message that it has selected, whatever becomes of the lane.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_raft::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
+use super::fences::PastRule;
 use super::lane_rule::StoredRule;
 use super::lanes::LaneSet;
 use super::named::{Named, NamedTable};
@@ -58,6 +60,16 @@ pub struct Isolation {
     pub(crate) is_whole: bool,
     /// Set if the isolation applies only to earlier messages.
     pub(crate) end: Option<IsolationEnd>,
+    /// The rules that were tried before the expression until it was isolated. Their messages stay with their lanes, because the
+    /// isolated lane may have passed them. The lane set forgets these rules earlier.
+    prior_rules: Vec<PriorRule>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct PriorRule {
+    lane: String,
+    physical_offsets: Range<u64>,
+    rule: StoredRule,
 }
 
 /// Returns the name of a lane's present isolation, with which the names of its earlier ones begin.
@@ -80,7 +92,17 @@ impl Isolation {
             yields_from: None,
             is_whole,
             end: None,
+            prior_rules: Vec::new(),
         }
+    }
+
+    pub(crate) fn after(self, rules: &[PastRule<'_>]) -> Self {
+        let keep = |past: &PastRule<'_>| PriorRule {
+            lane: past.lane.to_owned(),
+            physical_offsets: past.physical_offsets.clone(),
+            rule: StoredRule::new(past.text),
+        };
+        Self { prior_rules: rules.iter().map(keep).collect(), ..self }
     }
 
     pub(crate) fn not_whole(&self) -> Self {
@@ -112,6 +134,7 @@ impl Isolation {
         Self {
             start: IsolationStart { physical_offset, ..self.start },
             set_at: 0,
+            prior_rules: Vec::new(),
             yields_from: self.yields_from.map(|_| 0),
             end: self.end.map(|end| IsolationEnd { physical_offset: 0, ..end }),
             ..self.clone()
@@ -134,7 +157,17 @@ impl Isolation {
 
     fn selects(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
         *work += 1;
-        self.covers(record) && self.rule.matches(&self.lane, record, work)
+        self.covers(record)
+            && self.rule.matches(&self.lane, record, work)
+            && !self.has_prior_owner(record, work)
+    }
+
+    fn has_prior_owner(&self, record: &RecordView<'_>, work: &mut usize) -> bool {
+        let position = record.physical_offset().cast_unsigned();
+        let selects = |prior: &PriorRule| {
+            prior.physical_offsets.contains(&position) && prior.rule.matches(&prior.lane, record, work)
+        };
+        position < self.set_at && self.prior_rules.iter().any(selects)
     }
 }
 
@@ -177,7 +210,7 @@ impl Isolations {
     }
 
     /// Returns the claims on the messages of a base group, whose lane set this is.
-    pub(super) fn claims(&self, base: &str, lane_set: Option<&Arc<LaneSet>>) -> Claims {
+    pub(super) fn claims(&self, base: &str, lane_set: Option<&LaneSet>) -> Claims {
         let claimant = |isolation: Arc<Isolation>| {
             let lane = &isolation.lane;
             // A canary can have taken the name of a deleted lane.
@@ -185,8 +218,7 @@ impl Isolations {
             let is_running = lane_set.is_some_and(|lane_set| lane_set.is_running(lane)) && is_isolated();
             Claimant { isolation, is_running }
         };
-        let claimants: Vec<_> = self.of_base(base).into_iter().map(claimant).collect();
-        Claims { lane_set: lane_set.filter(|_| !claimants.is_empty()).cloned(), claimants }
+        Claims(self.of_base(base).into_iter().map(claimant).collect())
     }
 
     /// Returns the isolations that select any of these delayed messages or dead letters, each fit for the last of their due times. The copy of a
@@ -220,19 +252,15 @@ pub(crate) struct Claim<'a> {
     pub(crate) owner: Option<&'a str>,
 }
 
-/// The claims in one lane set.
+/// The claims in one lane set, sorted by the names of their lanes, so that all broker groups try them in the same order.
 #[derive(Clone, Default)]
-pub(crate) struct Claims {
-    /// Sorted by the names of their lanes, so that all broker groups try them in the same order.
-    claimants: Vec<Claimant>,
-    lane_set: Option<Arc<LaneSet>>,
-}
+pub(crate) struct Claims(Vec<Claimant>);
 
 impl Claims {
-    pub(crate) const NONE: Self = Self { claimants: Vec::new(), lane_set: None };
+    pub(crate) const NONE: Self = Self(Vec::new());
 
     pub(super) fn is_empty(&self) -> bool {
-        self.claimants.is_empty()
+        self.0.is_empty()
     }
 
     /// Returns the claim on a message, if it has one. Lanes that were running and isolated when the message was stored come first, so
@@ -241,21 +269,10 @@ impl Claims {
     pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<Claim<'_>> {
         let position = record.physical_offset().cast_unsigned();
         let yields = |claimant: &&Claimant| claimant.isolation.yields_at(position);
-        let all = self.claimants.iter();
+        let all = self.0.iter();
         let mut in_order = all.clone().filter(|claimant| !yields(claimant)).chain(all.filter(yields));
-        let Claimant { isolation, is_running } = in_order.find(|Claimant { isolation, .. }| {
-            isolation.selects(record, work) && !self.has_earlier_owner(isolation, record, work)
-        })?;
+        let Claimant { isolation, is_running } =
+            in_order.find(|claimant| claimant.isolation.selects(record, work))?;
         Some(Claim { lane: &isolation.lane, owner: is_running.then_some(&isolation.lane) })
-    }
-
-    /// Returns true if another lane's rule had selected a message before the isolation was set. The isolated lane may have passed it.
-    fn has_earlier_owner(&self, isolation: &Isolation, record: &RecordView<'_>, work: &mut usize) -> bool {
-        let lane_set =
-            self.lane_set.as_ref().filter(|_| record.physical_offset().cast_unsigned() < isolation.set_at);
-        lane_set.is_some_and(|lane_set| {
-            let owner = lane_set.selected_by_rules(record, work);
-            owner != lane_set.base && owner < isolation.lane.as_str()
-        })
     }
 }

@@ -122,6 +122,24 @@ impl LaneSet {
         rules
     }
 
+    /// Returns the rules that have been tried before that of a lane, from a physical offset on.
+    pub(crate) fn rules_ahead_of(&self, name: &str, from: u64) -> Vec<PastRule<'_>> {
+        let mut rules = Vec::new();
+        for (lane, epochs) in self.lanes.iter().take_while(|(lane, _)| lane.as_str() < name) {
+            let ends = epochs.iter().skip(1).map(|next| next.from).chain([u64::MAX]);
+            for (epoch, end) in epochs.iter().zip(ends).filter(|(_, end)| *end > from) {
+                let Some(text) = &epoch.text else { continue };
+                rules.push(PastRule {
+                    lane,
+                    physical_offsets: epoch.from..end,
+                    text,
+                    is_percentage: epoch.has_percentage(),
+                });
+            }
+        }
+        rules
+    }
+
     /// Returns the first lane whose rule matches a message, or else the base group. Only [`Owners`](super::Owners) knows whether an
     /// isolation or a fence comes before it. Adds the estimated CPU cost to `work`.
     pub(super) fn selected_by_rules(&self, record: &RecordView<'_>, work: &mut usize) -> &str {

@@ -22,7 +22,7 @@ impl Claims {
     /// Returns the claims of the isolated lanes in a consumer group's lane set, including those that the lane set has forgotten.
     pub(crate) fn of(state: &State, group: &str) -> Self {
         let base = state.groups.base_of(group);
-        state.isolations.claims(&base, state.lanes.lane_set_of(&base).as_ref())
+        state.isolations.claims(&base, state.lanes.lane_set_of(&base).as_deref())
     }
 }
 
@@ -32,7 +32,7 @@ impl Owners {
         // A rule becomes a fence before it is forgotten, so reading in this order cannot miss it.
         let lane_set = state.lanes.lane_set_of(group);
         let base = lane_set.as_ref().map_or(group, |lane_set| &lane_set.base);
-        let claims = state.isolations.claims(base, lane_set.as_ref());
+        let claims = state.isolations.claims(base, lane_set.as_deref());
         Self { claims, fences: state.fences.in_topic(base, topic), lane_set }
     }
 

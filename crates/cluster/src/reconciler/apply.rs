@@ -11,7 +11,7 @@ use raftmq_message::topic::is_dead_letter_queue;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::deleted_lanes::remove_deleted_lane;
+use super::deleted_lanes::DeletedLanes;
 use super::retention::{attribute_keeps_less, may_keep_less, sets_longer_retention};
 use crate::member::Member;
 use crate::records::definitions::{CREATION, DRAIN_PREFIX, FURTHER_CREATION, request_for, value_of};
@@ -39,6 +39,7 @@ pub(super) struct Applier {
     results: BTreeMap<ChangeId, Result<Value, Problem>>,
     /// The version of the table of topics at the last look for new ones.
     topics_version: u64,
+    deleted_lanes: DeletedLanes,
 }
 
 fn id_of(record: &Record) -> ChangeId {
@@ -107,7 +108,7 @@ impl Applier {
             records
                 .retain(|record| !is_undone_by_restore(member, record) && !is_outdated_drain(member, record));
             if let Some(first) = records.first()
-                && !Box::pin(remove_deleted_lane(member, first)).await?
+                && !Box::pin(self.deleted_lanes.remove(member, first)).await?
             {
                 waiting.insert(id.1.clone());
                 continue;

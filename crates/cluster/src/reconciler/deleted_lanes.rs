@@ -1,33 +1,89 @@
 //! Removes a lane whose deletion this broker group has missed. It cannot wait for the usual end: meanwhile its isolation would withhold
 //! new messages, and a consumer group that has taken its name would get its messages or none at all.
+//!
+//! The lane is emptied at once. Its name stays reserved while it may have consumers, which would create an ordinary consumer group.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raftmq_api::{ChangeGroup, Problem};
-use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
-use raftmq_broker::state::{Record, SubjectKind};
+use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, Lane};
+use raftmq_broker::state::{Record, Subject, SubjectKind};
+use tokio::time::Instant;
 
 use super::apply::{is_deletion, is_late, is_overridden, is_temporary};
 use crate::member::Member;
-use crate::records::definitions::CREATION;
+use crate::records::definitions::{CREATION, FURTHER_CREATION};
 use crate::records::deleted_lane::DeletedLane;
 use crate::records::{Reach, View};
 
-/// Removes the lane, if any, that a record shows to be deleted. Returns false if the record has to wait.
-pub(super) async fn remove_deleted_lane(member: &Member, record: &Record) -> Result<bool, Problem> {
-    let last_state = DeletedLane::of_record(record);
-    let name = last_state.as_ref().map_or(&record.subject.name, |last| &last.name);
-    let subject = SubjectKind::Group.named(name);
-    let own = member.state().groups.get(name).filter(|_| record.subject.kind == SubjectKind::Group);
-    let Some(lane) = own.as_ref().and_then(|own| own.lane()) else { return Ok(true) };
-    if record.field == CREATION {
-        let earlier = member.records(|set| View::new(set, member.name()).of(&subject));
-        let is_reused = lane.has_ended && earlier.iter().any(|known| is_deletion(known) && **known < *record);
-        return if is_reused { vacate(member, name).await } else { Ok(true) };
+/// A running consumer has registered after this time, because clients send a heartbeat every 30 s.
+const REGISTRATION_TIME: Duration = Duration::from_secs(35);
+
+/// The lanes that this leader has emptied, each with the time until which it may have had consumers.
+#[derive(Default)]
+pub(super) struct DeletedLanes(BTreeMap<String, Instant>);
+
+impl DeletedLanes {
+    /// Removes the lane, if any, that a record shows to be deleted. Returns false if the record has to wait.
+    pub(super) async fn remove(&mut self, member: &Member, record: &Record) -> Result<bool, Problem> {
+        let groups = &member.state().groups;
+        self.0.retain(|name, _| groups.get(name).is_some_and(|group| group.is_ended_lane()));
+        let last_state = DeletedLane::of_record(record);
+        let name = last_state.as_ref().map_or(&record.subject.name, |last| &last.name);
+        let subject = SubjectKind::Group.named(name);
+        let own = groups.get(name).filter(|_| record.subject.kind == SubjectKind::Group);
+        let Some(lane) = own.as_ref().and_then(|own| own.lane()) else { return Ok(true) };
+        let records = member.records(|set| View::new(set, member.name()).of(&subject));
+        if record.field == CREATION {
+            let is_reused =
+                lane.has_ended && records.iter().any(|known| is_deletion(known) && **known < *record);
+            return if is_reused { vacate(member, name, false).await } else { Ok(true) };
+        }
+        if last_state.is_none() && !is_deletion(record) || is_overridden(member, &subject, record) {
+            return Ok(true);
+        }
+        end(member, name, lane, last_state.as_ref()).await?;
+        // An operator who is still waiting gets the reason why the lane cannot be deleted yet.
+        if lane.has_ended && !is_late(member, record) && !member.replica().is_returning() {
+            return Ok(true);
+        }
+        if last_state.is_some() {
+            return vacate(member, name, true).await;
+        }
+        let is_created_again = records
+            .iter()
+            .any(|later| [CREATION, FURTHER_CREATION].contains(&later.field.as_str()) && **later > *record);
+        // Only an ordinary consumer group is awaited.
+        if is_created_again || !member.state().awaited_readers.of_group(name).is_empty() {
+            return vacate(member, name, false).await;
+        }
+        self.free_when_unused(member, subject).await
     }
-    if last_state.is_none() && !is_deletion(record) || is_overridden(member, &subject, record) {
-        return Ok(true);
+
+    async fn free_when_unused(&mut self, member: &Member, subject: Subject) -> Result<bool, Problem> {
+        let name = subject.name.clone();
+        if !self.0.contains_key(&name) && !vacate(member, &name, true).await? {
+            return Ok(false);
+        }
+        let may_be_used = member.replica().is_returning() || member.is_in_use(subject, 0).await?;
+        let used_at = self.0.entry(name.clone()).or_insert_with(Instant::now);
+        if may_be_used {
+            *used_at = Instant::now();
+        }
+        Ok(used_at.elapsed() >= REGISTRATION_TIME && vacate(member, &name, false).await?)
     }
-    let change = || ChangeGroup { group: name.clone(), ..ChangeGroup::default() };
-    let isolation = last_state.as_ref().and_then(|DeletedLane { rule, is_isolated, .. }| {
+}
+
+/// Ends a lane, with the isolation that it has had elsewhere.
+async fn end(
+    member: &Member,
+    name: &str,
+    lane: Lane<'_>,
+    last_state: Option<&DeletedLane>,
+) -> Result<(), Problem> {
+    let change = || ChangeGroup { group: name.to_owned(), ..ChangeGroup::default() };
+    let isolation = last_state.and_then(|DeletedLane { rule, is_isolated, .. }| {
         let is_isolated = is_isolated.filter(|is_isolated| *is_isolated != lane.is_isolated)?;
         let attributes = vec![format!("{LANE_ISOLATED}={is_isolated}")];
         Some(ChangeGroup { lane_rule: is_isolated.then(|| rule.clone()), attributes, ..change() })
@@ -36,14 +92,12 @@ pub(super) async fn remove_deleted_lane(member: &Member, record: &Record) -> Res
     for change in isolation.into_iter().chain(end) {
         member.act(change.into(), Reach::Own).await.err().filter(is_temporary).map_or(Ok(()), Err)?;
     }
-    // An operator who is still waiting gets the reason why the lane cannot be deleted yet.
-    let has_missed = !lane.has_ended || is_late(member, record) || member.replica().is_returning();
-    // Running consumers would create the lane again as an ordinary consumer group.
-    if has_missed && !member.is_in_use(subject, 0).await? { vacate(member, name).await } else { Ok(true) }
+    Ok(())
 }
 
-async fn vacate(member: &Member, name: &str) -> Result<bool, Problem> {
-    match member.vacate_lane(name).await {
+/// Returns false if the lane cannot be emptied yet.
+async fn vacate(member: &Member, name: &str, keeps_name: bool) -> Result<bool, Problem> {
+    match member.vacate_lane(name, keeps_name).await {
         Ok(()) => Ok(true),
         Err(problem) if is_temporary(&problem) => Err(problem),
         Err(problem) => {

@@ -14,7 +14,7 @@ pub(crate) const CREATION: &str = "creation";
 /// The same for a subject that its writer had already. It does not replace the first settings.
 pub(crate) const FURTHER_CREATION: &str = "further creation";
 /// The rule that a lane had when it was isolated. Unlike the record of the rule itself, it is not replaced by a later rule.
-const ISOLATED_RULE: &str = "isolated rule";
+pub(super) const ISOLATED_RULE: &str = "isolated rule";
 const MODE_PREFIX: &str = "mode/";
 pub(crate) const DRAIN_PREFIX: &str = "drain/";
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";

@@ -44,7 +44,7 @@ fn is_system_property(name: &str) -> bool {
             | TIMER_DELAY_SEC | TIMER_DELAY_MS | TIMER_DELIVER_MS | TIMER_OUT_MS | TIMER_ENQUEUE_MS | TIMER_DEL_UNIQKEY
             | MSG_REGION | TRACE_ON | CLUSTER | MSG_TYPE | CORRELATION_ID | REPLY_TO_CLIENT | TTL | PUSH_REPLY_TIME
             | names::INTERRUPTED_DELIVERIES | names::GUARDED_TOPIC | names::MULTI_DISPATCH | names::MULTI_QUEUE_OFFSET
-            | names::READ_FROM | names::DEAD_AGAIN
+            | names::READ_FROM | names::DEAD_IN
     )
 }
 

@@ -48,8 +48,8 @@ pub mod names {
     pub const DLQ_ORIGIN_MESSAGE_ID: &str = "DLQ_ORIGIN_MESSAGE_ID";
     /// The dead-letter topic in which a consumer group has read the message that it retries.
     pub const READ_FROM: &str = "__READ_FROM";
-    /// Marks a dead letter whose consumer group had read the message as a dead letter already.
-    pub const DEAD_AGAIN: &str = "__DEAD_AGAIN";
+    /// The topic of a dead letter. A client that stores a retry of it by itself copies this property.
+    pub const DEAD_IN: &str = "__DEAD_IN";
     /// The physical offset of the dead letter that an operator has resent as this message. RocketMQ has no such property.
     pub const RESENT_FROM: &str = "RESENT_FROM";
     /// Delay in seconds, counted from the message's arrival at the broker.

@@ -291,11 +291,11 @@ impl<'a> RecordView<'a> {
         crate::properties::get(self.properties, name)
     }
 
-    /// Returns the topic in which a consumer has read the message of this retry. A retry that a client has stored by itself names
-    /// only the producer's topic, even if it is of a dead letter.
+    /// Returns the topic in which a consumer has read the message of this retry. If a client has stored the retry by itself, and its
+    /// dead letter did not name its own topic, this is the producer's topic.
     pub fn failed_in(&self) -> Option<&'a str> {
-        use crate::properties::names::{READ_FROM, RETRY_TOPIC};
-        self.property(READ_FROM).or_else(|| self.property(RETRY_TOPIC))
+        use crate::properties::names::{DEAD_IN, READ_FROM, RETRY_TOPIC};
+        [READ_FROM, DEAD_IN, RETRY_TOPIC].into_iter().find_map(|name| self.property(name))
     }
 
     /// Returns the topic to which the message was sent, although it may wait in an internal one.

@@ -69,7 +69,9 @@ impl RetryReader {
     }
 
     fn may_have_read_in_light_queue(&self, record: &RecordView<'_>) -> bool {
-        named_light_queues(record).any(|name| self.own.get(name).is_some())
+        named_light_queues(record)
+            .filter_map(|name| self.own.filter(name))
+            .any(|filter| filter.matches_record(record, &mut 0))
     }
 
     fn may_have_read_as_dead_letter(&self, record: &RecordView<'_>) -> bool {
@@ -82,7 +84,7 @@ fn named_light_queues<'a>(record: &RecordView<'a>) -> impl Iterator<Item = &'a s
     light_queues_in(record.property(names::MULTI_DISPATCH).unwrap_or_default()).into_iter()
 }
 
-/// A retry that a client has stored by itself keeps the properties of its dead letter, but does not name that topic.
+/// Dead letters from RocketMQ and from earlier releases do not name their topic, and neither do the retries that clients make of them.
 fn is_of_unnamed_dead_letter(record: &RecordView<'_>) -> bool {
     record.property(names::DLQ_ORIGIN_TOPIC).is_some() && !is_dead_letter_queue(source_of(record))
 }

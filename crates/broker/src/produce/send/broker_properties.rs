@@ -20,8 +20,8 @@ pub(super) fn is_broker_property(name: &str, kind: QueueKind) -> bool {
         names::GUARDED_TOPIC => true,
         // This decides which reset or discard gives up a retry.
         names::READ_FROM => true,
-        // This decides which consumers get a dead letter that is resent.
-        names::DEAD_AGAIN => true,
+        // A consumer copies this when it stores the retry of a dead letter.
+        names::DEAD_IN => !kind.is_retries(),
         // A consumer would acknowledge with this receipt instead of the one that it gets.
         names::POP_CK => true,
         // A reader of a light queue takes this for its offset there.

@@ -190,24 +190,17 @@ pub(super) fn redirect_to_half_topic(list: &str, topic: &str, queue_id: i32) -> 
     Redirect { topic: TRANS_HALF_TOPIC.into(), queue_id: 0, properties }
 }
 
-/// Redirects to a group's dead letter topic, for a message that was sent to the group's retry topic. Like other dead letters, it
-/// states its origin if there is room, by which a retry of it is recognized.
+/// Redirects to a group's dead letter topic, for a message that was sent to the group's retry topic. If there is room, it names that
+/// topic like other dead letters, and the one in which its consumer has read it.
 pub(super) fn redirect_to_dead_letters(list: &str, group: &str) -> Redirect {
+    let topic = dlq_topic(group);
     let plain = properties::set(list, names::DELAY, "-1");
-    let with_origin = properties::get(list, names::RETRY_TOPIC).map(|topic| {
-        let id = properties::get(list, names::UNIQ_KEY)
-            .or_else(|| properties::get(list, names::ORIGIN_MESSAGE_ID));
-        let again = properties::get(list, names::DLQ_ORIGIN_TOPIC).map(|_| (names::DEAD_AGAIN, "true"));
-        let added =
-            [Some((names::DLQ_ORIGIN_TOPIC, topic)), id.map(|id| (names::DLQ_ORIGIN_MESSAGE_ID, id)), again];
-        added
-            .into_iter()
-            .flatten()
-            .fold(plain.clone(), |list, (name, value)| properties::set(&list, name, value))
-    });
-    let properties =
-        with_origin.filter(|list| list.len() + LATER_PROPERTIES_BYTES <= PROPERTIES_LEN_MAX).unwrap_or(plain);
-    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties }
+    let mut full = properties::set(&plain, names::DEAD_IN, &topic);
+    if let Some(source) = properties::get(list, names::DEAD_IN) {
+        full = properties::set(&full, names::READ_FROM, source);
+    }
+    let properties = if full.len() + LATER_PROPERTIES_BYTES <= PROPERTIES_LEN_MAX { full } else { plain };
+    Redirect { topic: topic.into(), queue_id: 0, properties }
 }
 
 #[cfg(test)]

@@ -27,10 +27,13 @@ use crate::state::{State, SubscriptionGroup};
 /// A leader below this level would give a copy in a child to every consumer group.
 const CHILD_RESEND_FEATURE_LEVEL: FeatureLevel = 9;
 /// These properties describe a dead letter, and are not true of its copy.
-const OUTDATED_PROPERTIES: [&str; 3] = [names::DELAY, names::RECONSUME_TIME, names::DEAD_AGAIN];
-/// A copy keeps these only if its consumer group has read the message as a dead letter, because they bring it and its retries back to
-/// such a consumer.
-const ORIGIN_PROPERTIES: [&str; 2] = [names::DLQ_ORIGIN_TOPIC, names::DLQ_ORIGIN_MESSAGE_ID];
+const OUTDATED_PROPERTIES: [&str; 5] = [
+    names::DELAY,
+    names::RECONSUME_TIME,
+    names::DLQ_ORIGIN_TOPIC,
+    names::DLQ_ORIGIN_MESSAGE_ID,
+    names::DEAD_IN,
+];
 
 /// The queue in which a consumer group gets a dead letter again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,12 +137,14 @@ pub(super) fn encode_resend(
     added.extend((destination != Destination::Retries).then_some((names::ORIGIN_GROUP, group)));
     let properties_of = if is_own { properties_with_origin } else { properties_of_retry };
     let mut properties = properties::remove_all(&properties_of(dead_letter, &added), &OUTDATED_PROPERTIES);
-    if is_own && dead_letter.property(names::DEAD_AGAIN).is_none() {
-        properties = properties::remove_all(&properties, &ORIGIN_PROPERTIES);
-    }
-    // A consumer group that reads its own dead letters has had this message in its first topic before.
-    if is_own && dead_letter.failed_in() == Some(dead_letter.topic()) {
-        properties = properties::remove_all(&properties, &[names::READ_FROM]);
+    match properties::get(&properties, names::READ_FROM) {
+        // The consumer group has failed this message both in its first topic and as its own dead letter, so either consumer may get it.
+        Some(source) if is_own && source == dead_letter.topic() => {
+            let plain = properties::remove_all(&properties, &[names::READ_FROM]);
+            properties = properties::set(&plain, names::DLQ_ORIGIN_TOPIC, origin_topic(dead_letter));
+        }
+        Some(source) => properties = properties::set(&properties, names::DEAD_IN, source),
+        None => {}
     }
     // The consumers may be stopped, so their language is unknown.
     if destination == Destination::Retries && !is_own {

@@ -130,11 +130,7 @@ pub(super) fn name_subscribed_topic(list: &mut String, record: &RecordView<'_>) 
 }
 
 pub(super) fn dead_letter_redirect(group: &str, record: &RecordView<'_>) -> Redirect {
-    let mut redirect = redirect_as_dead_letter(group, record, properties_of_retry);
-    if is_dead_letter_queue(record.topic()) || record.property(names::DLQ_ORIGIN_TOPIC).is_some() {
-        redirect.properties = properties::set(&redirect.properties, names::DEAD_AGAIN, "true");
-    }
-    redirect
+    redirect_as_dead_letter(group, record, properties_of_retry)
 }
 
 /// Like [`dead_letter_redirect`], for a dead letter that moves from a lane to its base group. No consumer has read it in between.
@@ -150,8 +146,15 @@ fn redirect_as_dead_letter(
     let topic = origin_topic(record);
     let id = origin_message_id(record);
     let id = record.property(names::UNIQ_KEY).unwrap_or(&id);
-    let own = [(names::DELAY, "0"), (names::DLQ_ORIGIN_TOPIC, topic), (names::DLQ_ORIGIN_MESSAGE_ID, id)];
-    Redirect { topic: dlq_topic(group).into(), queue_id: 0, properties: properties_of(record, &own) }
+    let dead_letters = dlq_topic(group);
+    let own = [
+        (names::DELAY, "0"),
+        (names::DLQ_ORIGIN_TOPIC, topic),
+        (names::DLQ_ORIGIN_MESSAGE_ID, id),
+        (names::DEAD_IN, &dead_letters),
+    ];
+    let properties = properties_of(record, &own);
+    Redirect { topic: dead_letters.into(), queue_id: 0, properties }
 }
 
 /// Returns the topic to which the message was first sent. A producer can name any origin, but a dead letter from a child
@@ -193,7 +196,9 @@ pub(super) fn properties_with_origin(record: &RecordView<'_>, added: &[(&str, &s
 
 /// Returns [`properties_with_origin`], which for a dead letter also say where its consumer has read it.
 pub(super) fn properties_of_retry(record: &RecordView<'_>, added: &[(&str, &str)]) -> String {
-    let source = is_dead_letter_queue(record.topic()).then_some((names::READ_FROM, record.topic()));
+    let stated = || record.property(names::READ_FROM).or_else(|| record.property(names::DEAD_IN));
+    let source = Some(record.topic()).filter(|topic| is_dead_letter_queue(topic)).or_else(stated);
+    let source = source.map(|topic| (names::READ_FROM, topic));
     properties_with_origin(record, &[added, source.as_slice()].concat())
 }
 

@@ -726,17 +726,17 @@ async fn reader_of_dead_letters_or_light_queues_gets_its_own_retries_but_none_of
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_letter_that_a_client_stores_states_its_origin() {
+async fn dead_letter_that_a_client_stores_names_its_topic_and_the_one_in_which_it_was_read() {
     let (f, mut client) = start_with(&[]).await;
     let header = SendHeader {
-        properties: "RETRY_TOPIC\u{1}T\u{2}UNIQ_KEY\u{1}id\u{2}".into(),
+        properties: "RETRY_TOPIC\u{1}T\u{2}__DEAD_IN\u{1}%DLQ%other\u{2}".into(),
         reconsume_times: 99,
         ..send_header("%RETRY%G")
     };
     client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
     let dead = f.wait_for_records("%DLQ%G", 0, 1).await;
-    let origin = ["DLQ_ORIGIN_TOPIC", "DLQ_ORIGIN_MESSAGE_ID"].map(|name| dead.view().property(name));
-    assert_eq!(origin, [Some("T"), Some("id")]);
+    let origin = ["__DEAD_IN", "__READ_FROM"].map(|name| dead.view().property(name));
+    assert_eq!(origin, [Some("%DLQ%G"), Some("%DLQ%other")]);
     f.stop().await;
 }
 
@@ -813,7 +813,7 @@ async fn resent_dead_letter_reaches_a_reader_of_dead_letters_only_if_it_was_read
     reader.commit("T", 1).await;
     f.wait_until(|f| f.state.offsets.has_begun("G", "T")).await;
     let broker = &f.broker.context.broker;
-    for (count, mark, body) in [(1, "", "dropped"), (2, "DLQ_ORIGIN_TOPIC\u{1}T\u{2}", "own")] {
+    for (count, mark, body) in [(1, "", "dropped"), (2, "__DEAD_IN\u{1}%DLQ%other\u{2}", "own")] {
         let properties = format!("RETRY_TOPIC\u{1}T\u{2}{mark}").into();
         let header = SendHeader { properties, reconsume_times: 99, ..send_header("%RETRY%G") };
         client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(body)).await;
@@ -838,5 +838,20 @@ async fn ended_lane_hands_over_a_retry_of_a_dead_letter_that_its_client_has_stor
     client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("failed")).await;
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
     assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["failed"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_version_gets_no_retry_of_other_dead_letters_or_with_a_tag_that_it_does_not_read() {
+    let (f, mut client) = start_with(&[]).await;
+    let mut old = Puller::push(&f, "G", "old", &[("%DLQ%one", "*"), ("%LMQ%lamp", "on")]).await;
+    let mut new = Puller::push(&f, "G", "new", &[("%DLQ%two", "*"), ("%LMQ%lamp", "on || off")]).await;
+    store_retry(&mut client, "RETRY_TOPIC=T;DLQ_ORIGIN_TOPIC=T;__DEAD_IN=%DLQ%two;", "dead").await;
+    store_retry(&mut client, "RETRY_TOPIC=T;TAGS=off;INNER_MULTI_DISPATCH=%LMQ%lamp;", "off").await;
+    f.wait_for_records("%RETRY%G", 0, 2).await;
+    assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec![], 2));
+    old.commit("%RETRY%G", 2).await;
+    drop(old);
+    assert_eq!(new.collect("%RETRY%G", 2, 2).await, ["dead", "off"]);
     f.stop().await;
 }

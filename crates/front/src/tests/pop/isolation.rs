@@ -507,7 +507,7 @@ async fn vacated_lane_leaves_its_messages_to_its_base_group_unless_it_is_isolate
         .await;
         drop(stable);
         change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-        f.broker.context.broker.vacate_lane("L").await.unwrap();
+        f.broker.context.broker.vacate_lane("L", false).await.unwrap();
         create_lane(&f, "L").await;
         send_test(&mut producer, "new", LATER_MS).await;
         let mut tester = Puller::push(&f, "L", "successor", &[("T", "*")]).await;
@@ -519,8 +519,25 @@ async fn vacated_lane_leaves_its_messages_to_its_base_group_unless_it_is_isolate
             .await;
         assert_eq!(f.state.deferred.count_of("L"), 0);
         if !is_isolated {
-            assert_eq!(f.wait_for_records("%DLQ%G", 0, 1).await.view().failed_in(), Some("T"));
+            assert_eq!(f.wait_for_records("%DLQ%G", 0, 1).await.view().property("__READ_FROM"), None);
         }
         f.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canary_hands_its_earlier_messages_back_although_another_lane_is_isolated_late() {
+    let (f, mut producer) = start_with(&["before"]).await;
+    let mut stable = Puller::push(&f, "G", "stable", &[("T", "*")]).await;
+    for (lane, rule) in [("A", "100%"), ("B", TEST_RULE)] {
+        change(&f, lane, &[(LANE_BASE, "G"), (LANE_RULE, rule)]).await.unwrap();
+    }
+    let mut tester = Puller::push(&f, "B", "tester", &[("T", "*")]).await;
+    send_test(&mut producer, "earlier", LATER_MS).await;
+    stable.commit("T", 2).await;
+    tester.commit("T", 2).await;
+    change(&f, "B", &[(LANE_ISOLATED, "true")]).await.unwrap();
+    change(&f, "A", &[(LANE_ENDED, "true")]).await.unwrap();
+    assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["earlier"]);
+    f.stop().await;
 }
