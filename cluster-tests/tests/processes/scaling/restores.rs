@@ -103,6 +103,7 @@ fn returning_broker_group_learns_from_the_deletion_of_a_lane_that_it_was_isolate
     );
     assert_eq!(cluster.json(1, "group show ledger")["deferred"], 0);
     // The lane's consumers may have yet to come back, and must not become an ordinary consumer group.
+    assert_ne!(cluster.run(1, "group delete trial --yes").0, 0);
     assert_eq!(cluster.json(4, "group show trial")["lane"]["has_ended"], true);
     wait_until("the free name", || !cluster.succeed(1, "group list").contains("trial"));
 }

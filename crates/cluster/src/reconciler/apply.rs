@@ -202,6 +202,10 @@ impl Applier {
             return result.clone();
         }
         applied?;
+        if is_deletion(&awaited) && self.deleted_lanes.is_reserved(member, &awaited.subject) {
+            return Err(ProblemKind::Unavailable
+                .with("the lane is empty, but its name stays reserved until it is certain that its consumers have stopped"));
+        }
         // A deletion that is in time spares nothing.
         let newest = member.records(|set| View::new(set, member.name()).of(&awaited.subject).pop());
         match newest.filter(|newest| **newest == awaited && is_deletion(newest)) {

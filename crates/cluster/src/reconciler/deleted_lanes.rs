@@ -40,16 +40,19 @@ impl DeletedLanes {
                 lane.has_ended && records.iter().any(|known| is_deletion(known) && **known < *record);
             return if is_reused { vacate(member, name, false).await } else { Ok(true) };
         }
-        if last_state.is_none() && !is_deletion(record) || is_overridden(member, &subject, record) {
+        if last_state.is_none() && !is_deletion(record)
+            || !lane.has_ended && is_overridden(member, &subject, record)
+        {
             return Ok(true);
         }
         end(member, name, lane, last_state.as_ref()).await?;
         // An operator who is still waiting gets the reason why the lane cannot be deleted yet.
-        if lane.has_ended && !is_late(member, record) && !member.replica().is_returning() {
+        let is_in_time = lane.has_ended && !is_late(member, record) && !member.replica().is_returning();
+        if is_in_time && !self.0.contains_key(name) {
             return Ok(true);
         }
         if last_state.is_some() {
-            return vacate(member, name, true).await;
+            return self.reserve(member, name).await;
         }
         let is_created_again = records
             .iter()
@@ -61,9 +64,20 @@ impl DeletedLanes {
         self.free_when_unused(member, subject).await
     }
 
+    /// Returns true if a subject is an emptied lane whose name is not free yet.
+    pub(super) fn is_reserved(&self, member: &Member, Subject { kind, name }: &Subject) -> bool {
+        *kind == SubjectKind::Group && self.0.contains_key(name) && member.state().groups.is_lane(name)
+    }
+
+    async fn reserve(&mut self, member: &Member, name: &str) -> Result<bool, Problem> {
+        let is_empty = vacate(member, name, true).await?;
+        self.0.extend(is_empty.then(|| (name.to_owned(), Instant::now())));
+        Ok(is_empty)
+    }
+
     async fn free_when_unused(&mut self, member: &Member, subject: Subject) -> Result<bool, Problem> {
         let name = subject.name.clone();
-        if !self.0.contains_key(&name) && !vacate(member, &name, true).await? {
+        if !self.0.contains_key(&name) && !self.reserve(member, &name).await? {
             return Ok(false);
         }
         let may_be_used = member.replica().is_returning() || member.is_in_use(subject, 0).await?;

@@ -15,7 +15,7 @@ use super::records::{EncodedSend, RecordBuffer, SendError, SendSettings};
 use super::redirect::Redirect;
 use super::send_back::{
     append_copy, name_subscribed_topic, origin_message_id, origin_topic, properties_of_retry,
-    properties_with_origin, retry_queue,
+    properties_with_origin, retry_queue, without_source,
 };
 use crate::error::Error;
 use crate::queue::copies::copied_parts;
@@ -138,11 +138,7 @@ pub(super) fn encode_resend(
     let properties_of = if is_own { properties_with_origin } else { properties_of_retry };
     let mut properties = properties::remove_all(&properties_of(dead_letter, &added), &OUTDATED_PROPERTIES);
     match properties::get(&properties, names::READ_FROM) {
-        // The consumer group has failed this message both in its first topic and as its own dead letter, so either consumer may get it.
-        Some(source) if is_own && source == dead_letter.topic() => {
-            let plain = properties::remove_all(&properties, &[names::READ_FROM]);
-            properties = properties::set(&plain, names::DLQ_ORIGIN_TOPIC, origin_topic(dead_letter));
-        }
+        Some(source) if is_own && source == dead_letter.topic() => properties = without_source(&properties),
         Some(source) => properties = properties::set(&properties, names::DEAD_IN, source),
         None => {}
     }

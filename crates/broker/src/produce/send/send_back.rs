@@ -202,6 +202,16 @@ pub(super) fn properties_of_retry(record: &RecordView<'_>, added: &[(&str, &str)
     properties_with_origin(record, &[added, source.as_slice()].concat())
 }
 
+/// Returns the properties for a retry of a consumer group's own dead letter. The group has had that message both in its first topic and
+/// as a dead letter, so the retry names neither for certain, and either consumer may get it.
+pub(super) fn without_source(list: &str) -> String {
+    let plain = properties::remove_all(list, &[names::READ_FROM, names::DEAD_IN]);
+    match properties::get(list, names::RETRY_TOPIC) {
+        Some(topic) => properties::set(&plain, names::DLQ_ORIGIN_TOPIC, topic),
+        None => plain,
+    }
+}
+
 /// Appends a copy of the message with its body unchanged, compressed or not.
 pub(super) fn append_copy(
     settings: &SendSettings,

@@ -855,3 +855,17 @@ async fn old_version_gets_no_retry_of_other_dead_letters_or_with_a_tag_that_it_d
     assert_eq!(new.collect("%RETRY%G", 2, 2).await, ["dead", "off"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letter_that_a_tool_of_its_group_sends_back_reaches_the_consumers_of_its_first_topic() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut consumer = Puller::push(&f, "G", "one", &[("T", "*")]).await;
+    client.call_ok(super::retries::send_back(&f, 0, "-1")).await;
+    f.wait_for_records("%DLQ%G", 0, 1).await;
+    consumer.commit("%DLQ%G", 1).await;
+    f.wait_until(|f| f.state.offsets.has_begun("G", "%DLQ%G")).await;
+    store_retry(&mut client, "RETRY_TOPIC=T;__DEAD_IN=%DLQ%G;", "again").await;
+    f.wait_for_records("%RETRY%G", 0, 1).await;
+    assert_eq!(consumer.pull("%RETRY%G", 0, 0).await.0, ["again"]);
+    f.stop().await;
+}

@@ -7,7 +7,7 @@ use raftmq_message::RecordParts;
 use raftmq_message::batch::BatchIter;
 use raftmq_message::properties::{self, names};
 use raftmq_message::record::sys_flag;
-use raftmq_message::topic::TIMER_TOPIC;
+use raftmq_message::topic::{TIMER_TOPIC, group_of_dlq_topic, group_of_retry_topic};
 
 use super::children::ChildCheck;
 use super::property_scan::PropertyScan;
@@ -17,6 +17,7 @@ use crate::metadata::dynamic_config::DynamicConfig;
 use crate::names::check_producer_group;
 use crate::produce::send::records::{RecordBuffer, SendSettings, append_record, illegal_message};
 use crate::produce::send::redirect::{self, Redirect};
+use crate::produce::send::send_back::without_source;
 use crate::queue::kind::QueueKind;
 use crate::state::ProducerKeys;
 
@@ -99,7 +100,10 @@ impl MessageEncoder<'_> {
         let SendRequest { flag, body, born_timestamp_ms, .. } = *self.send;
         let scanned = PropertyScan::new(self.send.properties, self.kind)?;
         let flags = MessageFlags { of_producer: flag, of_children: self.children.child_flags(&scanned)? };
-        let list = scanned.own_properties();
+        let mut list = scanned.own_properties();
+        if self.is_own_dead_letter(&list) {
+            list = without_source(&list).into();
+        }
         let redirect = self.redirect(&scanned, &list)?;
         let (topic, queue_id) = match &redirect {
             Some(redirect) => (&*redirect.topic, redirect.queue_id),
@@ -126,6 +130,14 @@ impl MessageEncoder<'_> {
             &mut out.bytes,
         )?;
         Ok(EncodedRecords { count: 1, growth, may_be_duplicate: false, is_timer })
+    }
+
+    /// Returns true if a client sends a dead letter to the retry topic of the consumer group that it belongs to.
+    fn is_own_dead_letter(&self, list: &str) -> bool {
+        let owner = || group_of_dlq_topic(properties::get(list, names::DEAD_IN)?);
+        self.kind.is_retries()
+            && self.dead_letter_group.is_none()
+            && owner().is_some_and(|owner| group_of_retry_topic(self.send.topic) == Some(owner))
     }
 
     /// Returns the properties that the broker adds.
