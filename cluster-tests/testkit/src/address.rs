@@ -11,13 +11,15 @@ const FIRST_PORT: u16 = 12_000;
 /// The last range ends at port 20,000, where the ports of the tests with real processes begin.
 const RANGE_COUNT: u16 = 133;
 const RANGE_PORTS: u16 = 60;
+/// A process with this many ranges uses them again, the oldest first, because the tests that had them have long ended.
+const OWN_RANGES_MAX: usize = 100;
 /// An address takes this many ports, because a broker uses its port minus 2 as its VIP port.
 const ADDRESS_PORTS: u16 = 3;
 
 /// The ports of this process.
 struct Reservations {
     /// A range belongs to the process that has bound the UDP port with the number of its first port.
-    ranges: Vec<UdpSocket>,
+    ranges: Vec<(u16, UdpSocket)>,
     unused_ports: Vec<u16>,
 }
 
@@ -29,8 +31,11 @@ impl Reservations {
             let first = FIRST_PORT + (begin + range) % RANGE_COUNT * RANGE_PORTS;
             UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok().map(|socket| (first, socket))
         };
-        let (first, socket) = (0..RANGE_COUNT).find_map(reserve).expect("tests have reserved all ports");
-        self.ranges.push(socket);
+        let (first, socket) = match self.ranges.len() < OWN_RANGES_MAX {
+            true => (0..RANGE_COUNT).find_map(reserve).expect("tests have reserved all ports"),
+            false => self.ranges.remove(0),
+        };
+        self.ranges.push((first, socket));
         self.unused_ports
             .extend((first + ADDRESS_PORTS - 1..first + RANGE_PORTS).step_by(ADDRESS_PORTS.into()));
     }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use raftmq_api::{ChangeGroup, ChangeTopic, Problem, ProblemKind, Request};
 use raftmq_broker::metadata::OWN_SETTINGS;
-use raftmq_broker::state::{Record, RecordCommand, Scope, Subject, SubjectKind};
+use raftmq_broker::state::{Record, RecordCommand, Subject, SubjectKind};
 use raftmq_message::topic::is_dead_letter_queue;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::checks::{is_deletion, is_late, is_overridden, is_temporary, is_valid, overrides_of};
 use super::deleted_lanes::DeletedLanes;
 use super::retention::{attribute_keeps_less, may_keep_less, sets_longer_retention};
 use crate::member::Member;
@@ -21,8 +22,6 @@ use crate::records::{Reach, View, is_of_users, unavailable};
 /// A broker group that is far behind lets an operator's change have its turn after this time.
 const TURN_TIME_MAX: Duration = Duration::from_secs(1);
 const RESULTS_MAX: usize = 1024;
-/// A broker group that applies a change this much later was away, and its clients may have come first.
-const LATE_MS: i64 = 3000;
 
 /// Names the records of one subject that come from one change.
 type ChangeId = (u64, Subject);
@@ -44,18 +43,6 @@ pub(super) struct Applier {
 
 fn id_of(record: &Record) -> ChangeId {
     (record.version, record.subject.clone())
-}
-
-pub(super) fn is_temporary(problem: &Problem) -> bool {
-    matches!(problem.kind, ProblemKind::Unavailable | ProblemKind::OutcomeUnknown)
-}
-
-/// Returns true if a change is right, although this broker group may have had nothing to do.
-pub(super) fn is_valid(result: &Result<Value, Problem>) -> bool {
-    result
-        .as_ref()
-        .err()
-        .is_none_or(|problem| matches!(problem.kind, ProblemKind::NotFound | ProblemKind::Exists))
 }
 
 /// Returns the pending changes in their order, and the numbers of the pending records that leave nothing to do.
@@ -232,10 +219,6 @@ async fn conclude_proposal(member: &Member) -> Result<(), Problem> {
         .map_err(unavailable)
 }
 
-pub(super) fn is_deletion(record: &Record) -> bool {
-    record.is_whole() && matches!(record.subject.kind, SubjectKind::Topic | SubjectKind::Group)
-}
-
 fn is_restored_since(member: &Member, time_ms: i64) -> bool {
     member.restored_ms().is_some_and(|restored_ms| restored_ms >= time_ms)
 }
@@ -255,10 +238,6 @@ fn is_outdated_drain(member: &Member, record: &Record) -> bool {
     drained.is_some_and(|id| is_late(member, record) && !goes_on(id))
 }
 
-pub(super) fn is_late(member: &Member, record: &Record) -> bool {
-    member.recorder().now_ms() > record.version.cast_signed().saturating_add(LATE_MS)
-}
-
 /// Returns true for a late deletion that would destroy what the operator has never seen, or has restored on purpose.
 async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
     if !is_deletion(record) {
@@ -268,17 +247,6 @@ async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
     Ok(is_restored_since(member, deleted_ms)
         || is_overridden(member, &record.subject, record)
         || member.is_in_use(record.subject.clone(), deleted_ms).await?)
-}
-
-/// Returns true if an operator has changed a subject on this broker group since a record.
-pub(super) fn is_overridden(member: &Member, subject: &Subject, record: &Record) -> bool {
-    overrides_of(member, subject).iter().any(|own| **own > *record)
-}
-
-fn overrides_of(member: &Member, subject: &Subject) -> Vec<Arc<Record>> {
-    let mut records = member.records(|set| View::new(set, member.name()).of(subject));
-    records.retain(|record| matches!(record.scope, Scope::Only(_)));
-    records
 }
 
 /// Applies a change that its writer has accepted.

@@ -11,7 +11,7 @@ use raftmq_broker::state::SubjectKind;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::apply::{is_deletion, is_temporary, is_valid};
+use super::checks::{is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::namesakes::judging_alone;
 use crate::brokers::Brokers;

@@ -11,7 +11,7 @@ use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, Lane};
 use raftmq_broker::state::{Record, Subject, SubjectKind};
 use tokio::time::Instant;
 
-use super::apply::{is_deletion, is_late, is_overridden, is_temporary};
+use super::checks::{is_deletion, is_late, is_overridden, is_temporary};
 use crate::member::Member;
 use crate::records::definitions::{CREATION, FURTHER_CREATION};
 use crate::records::deleted_lane::DeletedLane;

@@ -13,7 +13,8 @@ use serde_json::Value;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::apply::{Applier, is_deletion, is_temporary, is_valid};
+use super::apply::Applier;
+use super::checks::{is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
 use super::seeding::{give_lanes, seed};

@@ -5,6 +5,7 @@
 //! | `exchange` | fetches the records of other broker groups |
 //! | `apply` | applies pending records |
 //! | `deleted_lanes` | removes the lanes whose deletion a broker group has missed |
+//! | `checks` | tells late records, deletions and passing failures from the others |
 //! | `retention` | recognizes the values that would let stored messages expire |
 //! | `leader` | a leader's rounds, and its part in an operator's change |
 //! | `seeding` | gives a new broker group the definitions from before its time, and a separately founded one the lanes |
@@ -14,6 +15,7 @@
 
 mod apply;
 mod changes;
+mod checks;
 mod deleted_lanes;
 pub(crate) mod exchange;
 mod forgotten;

@@ -6,7 +6,7 @@ use raftmq_broker::metadata::Definition;
 use raftmq_broker::state::SubjectKind;
 use serde_json::Value;
 
-use super::apply::is_deletion;
+use super::checks::is_deletion;
 use super::exchange::Peers;
 use crate::call::{Call, JournalStep, Order};
 use crate::member::Member;
