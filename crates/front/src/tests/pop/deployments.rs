@@ -626,6 +626,8 @@ async fn reset_in_a_dead_letter_topic_skips_its_due_and_waiting_retries_and_no_o
     assert_eq!(owed(), [2, 2, 0]);
     let topic = f.state.topics.get("%DLQ%two").unwrap();
     broker.resets().reset_group_offsets("G", &topic, None, OffsetTarget::End, true).await.unwrap();
+    // The reset has copied the other topic's due retry to the end of the queue.
+    broker.replica().wait_until_visible().await;
     assert_eq!(owed(), [2, 0, 0]);
     f.stop().await;
 }
