@@ -387,6 +387,15 @@ impl PendingOffsets {
         }
     }
 
+    /// Discards a queue's pending offset if it is behind `stored`. One that is ahead has to reach the log, as its client waits for that.
+    pub(crate) fn discard_behind(&self, stored: OffsetCommit) {
+        let mut table = self.table();
+        let pending = table.get_mut(&stored.group, &stored.topic, stored.queue_id).copied();
+        if let Some(offset) = pending.filter(|offset| *offset < stored.offset) {
+            table.remove_if_unchanged(&OffsetCommit { offset, ..stored });
+        }
+    }
+
     /// Discards the pending offsets of a group.
     pub(crate) fn discard_group(&self, group: &str) {
         let mut table = self.table();
@@ -699,6 +708,21 @@ mod tests {
     /// Returns the batches of offsets that the next round would propose.
     fn commits(offsets: &PendingOffsets) -> Vec<Vec<OffsetCommit>> {
         offsets.next_proposal_round().commits
+    }
+
+    #[test]
+    fn stored_offset_discards_only_a_pending_one_that_is_behind_it() {
+        let offsets = pending(10);
+        for (queue_id, offset) in [(0, 5), (1, 7)] {
+            offsets.commit_offset("g", "t", queue_id, offset).unwrap();
+            offsets.discard_behind(OffsetCommit {
+                group: "g".into(),
+                topic: "t".into(),
+                queue_id,
+                offset: 6,
+            });
+        }
+        assert_eq!([0, 1].map(|queue_id| offsets.get("g", "t", queue_id)), [None, Some(7)]);
     }
 
     #[test]

@@ -486,7 +486,7 @@ language-name = English
 ## Changes of the layout
 
 layout-finding-changes-missed = { $broker } has missed changes of users, settings, topics or consumer groups.
-layout-finding-changes-missed-remedy = Start the nodes of that broker group. It gets the missed changes as soon as it has a leader.
+layout-finding-changes-missed-remedy = Start the nodes of that broker group. It gets the missed changes as soon as it has a leader. If it is running already, it may be waiting for the consumers of a deleted lane to stop.
 layout-finding-learner-missing = Node { $node } is a learner of { $home }, but has no replica of { $broker }.
 layout-finding-replicas-missing-remedy = Run `raftmq cluster rebalance`. If the cluster has too few nodes, add some first.
 layout-finding-voters-missing = { $broker } has { $voters }, and had { $former_voter_count } before its restore or recovery.

@@ -626,7 +626,7 @@ language-name = 中文
 ## Changes of the layout
 
 layout-finding-changes-missed = { $broker } 错过了用户、配置、主题或消费者组的变更。
-layout-finding-changes-missed-remedy = 请启动其节点。选出 Leader 后，它会立即获得这些变更。
+layout-finding-changes-missed-remedy = 请启动其节点。选出 Leader 后，它会立即获得这些变更。如果它已在运行，可能正在等待已删除泳道的消费者停止。
 layout-finding-learner-missing = 节点 { $node } 是 { $home } 的 Learner，但没有 { $broker } 的副本。
 layout-finding-replicas-missing-remedy = 请运行 `raftmq cluster rebalance`。如果集群节点不足，请先添加节点。
 layout-finding-voters-missing = { $broker } 有 { $voters }，而还原或恢复之前有 { $former_voter_count } 个。

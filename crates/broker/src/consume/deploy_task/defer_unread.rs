@@ -210,6 +210,6 @@ async fn pass_next<C: Connection>(
     lock.write(Entry::Change(Purpose::Consumption, change)).in_time().await?;
     // An older commit would make the deploy task hand these messages back again.
     let PopQueue { group, topic, queue_id } = queue;
-    parts.offsets.discard(&[OffsetCommit { group, topic, queue_id, offset: end }]);
+    parts.offsets.discard_behind(OffsetCommit { group, topic, queue_id, offset: end });
     Ok(end < unread.end)
 }
