@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
+use raftmq_message::properties::names;
 use raftmq_message::topic::{dlq_topic, group_of_dlq_topic, is_dead_letter_queue, retry_topic};
 use raftmq_raft::Purpose;
 use raftmq_world::Threads;
@@ -234,7 +235,14 @@ impl Retries {
 /// Returns [`retried_topic`], or the dead letters of another group if the group reads those instead of that topic. This
 /// is a guess, so it may decide where a retry goes, but not that it is given up.
 pub(super) fn likely_topic(state: &State, group: &str, retry: &RecordView<'_>) -> Option<String> {
-    let named = retried_topic(retry)?;
+    // A tool can send a consumer group the dead letters of a topic that this group does not read.
+    let is_forwarded = |named: &str| {
+        retry.property(names::DEAD_IN) == Some(named)
+            && retry.property(names::READ_FROM).is_none()
+            && !state.offsets.has_begun(group, named)
+    };
+    let named = retried_topic(retry).filter(|named| !is_forwarded(named));
+    let named = named.or_else(|| retry.property(names::RETRY_TOPIC))?;
     let is_certain = GroupTopic::of_retry(retry).is_some()
         || is_dead_letter_queue(named)
         || state.offsets.has_begun(group, named);

@@ -871,3 +871,16 @@ async fn dead_letter_that_a_tool_of_its_group_sends_back_reaches_the_consumers_o
     assert_eq!(consumer.pull("%RETRY%G", 0, 0).await.0, ["again"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letter_of_another_group_that_a_tool_sends_as_a_retry_reaches_a_consumer_that_pops() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut give_up = super::retries::send_back(&f, 0, "-1");
+    give_up.ext.set("group", "other");
+    client.call_ok(give_up).await;
+    let held = client.pop(pop_of(1)).await;
+    client.call_ok(held[0].acknowledgement()).await;
+    store_retry(&mut client, "RETRY_TOPIC=T;__DEAD_IN=%DLQ%other;", "again").await;
+    assert_eq!(bodies(&client.pop(PopHeader { poll_time: 9000, ..pop_of(1) }).await), ["again"]);
+    f.stop().await;
+}
