@@ -70,7 +70,7 @@ pub trait MemberPort: Send + Sync {
     /// Returns true if a topic has messages from after this time, or if a consumer group has consumers.
     fn is_in_use(&self, subject: Subject, since_ms: i64) -> Outcome<'_, bool>;
     /// Deletes an ended lane at once, and gives its messages to its base group. With `keeps_name`, an empty ended lane stays.
-    fn vacate_lane<'a>(&'a self, name: &'a str, keeps_name: bool) -> Outcome<'a, ()>;
+    fn vacate_lane<'a>(&'a self, name: &'a str, deleted_ms: i64, keeps_name: bool) -> Outcome<'a, ()>;
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()>;
     fn release_readers<'a>(

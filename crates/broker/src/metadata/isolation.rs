@@ -65,6 +65,24 @@ pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<
     Ok(Change::from_commands::<Isolations>(commands)?)
 }
 
+/// Moves the end of a deleted lane's isolations back to the time at which the cluster has deleted it. They would otherwise cover the
+/// messages that producers have made since then.
+pub(crate) async fn backdate_isolations(
+    replica: &Arc<Replica>,
+    base: &str,
+    lane: &str,
+    time_ms: i64,
+) -> Result<(), Error> {
+    let state = replica.state();
+    for isolation in state.isolations.earlier_of(base, lane) {
+        if let Some(end) = isolation.end.filter(|end| end.time_ms > time_ms) {
+            let earlier = isolation.until(IsolationEnd { time_ms, ..end });
+            put_isolation(state, &Leadership::current(replica)?, earlier).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Adds the ended isolation of another broker group, or prolongs it for later messages. A present one tells a new broker group that
 /// its lane has had other rules, whose messages a retirement can bring here.
 pub(super) async fn inherit_isolation(replica: &Arc<Replica>, isolation: Isolation) -> Result<(), Error> {

@@ -36,9 +36,10 @@ impl DeletedLanes {
         let Some(lane) = own.as_ref().and_then(|own| own.lane()) else { return Ok(true) };
         let records = member.records(|set| View::new(set, member.name()).of(&subject));
         if record.field == CREATION {
-            let is_reused =
-                lane.has_ended && records.iter().any(|known| is_deletion(known) && **known < *record);
-            return if is_reused { vacate(member, name, false).await } else { Ok(true) };
+            let deletion =
+                records.iter().find(|known| lane.has_ended && is_deletion(known) && ***known < *record);
+            let Some(deletion) = deletion else { return Ok(true) };
+            return vacate(member, name, deletion, false).await;
         }
         if last_state.is_none() && !is_deletion(record)
             || !lane.has_ended && is_overridden(member, &subject, record)
@@ -52,16 +53,16 @@ impl DeletedLanes {
             return Ok(true);
         }
         if last_state.is_some() {
-            return self.reserve(member, name).await;
+            return self.reserve(member, name, record).await;
         }
         let is_created_again = records
             .iter()
             .any(|later| [CREATION, FURTHER_CREATION].contains(&later.field.as_str()) && **later > *record);
         // Only an ordinary consumer group is awaited.
         if is_created_again || !member.state().awaited_readers.of_group(name).is_empty() {
-            return vacate(member, name, false).await;
+            return vacate(member, name, record, false).await;
         }
-        self.free_when_unused(member, subject).await
+        self.free_when_unused(member, record).await
     }
 
     /// Returns true if a subject is an emptied lane whose name is not free yet.
@@ -69,23 +70,24 @@ impl DeletedLanes {
         *kind == SubjectKind::Group && self.0.contains_key(name) && member.state().groups.is_lane(name)
     }
 
-    async fn reserve(&mut self, member: &Member, name: &str) -> Result<bool, Problem> {
-        let is_empty = vacate(member, name, true).await?;
+    async fn reserve(&mut self, member: &Member, name: &str, deletion: &Record) -> Result<bool, Problem> {
+        let is_empty = vacate(member, name, deletion, true).await?;
         self.0.extend(is_empty.then(|| (name.to_owned(), Instant::now())));
         Ok(is_empty)
     }
 
-    async fn free_when_unused(&mut self, member: &Member, subject: Subject) -> Result<bool, Problem> {
-        let name = subject.name.clone();
-        if !self.0.contains_key(&name) && !self.reserve(member, &name).await? {
+    async fn free_when_unused(&mut self, member: &Member, deletion: &Record) -> Result<bool, Problem> {
+        let name = &deletion.subject.name;
+        if !self.0.contains_key(name) && !self.reserve(member, name, deletion).await? {
             return Ok(false);
         }
-        let may_be_used = member.replica().is_returning() || member.is_in_use(subject, 0).await?;
+        let may_be_used =
+            member.replica().is_returning() || member.is_in_use(deletion.subject.clone(), 0).await?;
         let used_at = self.0.entry(name.clone()).or_insert_with(Instant::now);
         if may_be_used {
             *used_at = Instant::now();
         }
-        Ok(used_at.elapsed() >= REGISTRATION_TIME && vacate(member, &name, false).await?)
+        Ok(used_at.elapsed() >= REGISTRATION_TIME && vacate(member, name, deletion, false).await?)
     }
 }
 
@@ -110,8 +112,8 @@ async fn end(
 }
 
 /// Returns false if the lane cannot be emptied yet.
-async fn vacate(member: &Member, name: &str, keeps_name: bool) -> Result<bool, Problem> {
-    match member.vacate_lane(name, keeps_name).await {
+async fn vacate(member: &Member, name: &str, deletion: &Record, keeps_name: bool) -> Result<bool, Problem> {
+    match member.vacate_lane(name, deletion.version.cast_signed(), keeps_name).await {
         Ok(()) => Ok(true),
         Err(problem) if is_temporary(&problem) => Err(problem),
         Err(problem) => {

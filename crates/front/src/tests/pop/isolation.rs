@@ -507,7 +507,7 @@ async fn vacated_lane_leaves_its_messages_to_its_base_group_unless_it_is_isolate
         .await;
         drop(stable);
         change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-        f.broker.context.broker.vacate_lane("L", false).await.unwrap();
+        f.broker.context.broker.vacate_lane("L", LATER_MS, false).await.unwrap();
         create_lane(&f, "L").await;
         send_test(&mut producer, "new", LATER_MS).await;
         let mut tester = Puller::push(&f, "L", "successor", &[("T", "*")]).await;
@@ -539,5 +539,18 @@ async fn canary_hands_its_earlier_messages_back_although_another_lane_is_isolate
     change(&f, "B", &[(LANE_ISOLATED, "true")]).await.unwrap();
     change(&f, "A", &[(LANE_ENDED, "true")]).await.unwrap();
     assert_eq!(stable.collect("%RETRY%G", 0, 1).await, ["earlier"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn isolation_of_a_vacated_lane_covers_no_message_that_was_made_after_the_deletion_elsewhere() {
+    let (f, mut producer, mut stable) = start().await;
+    let during_lane_ms = f.group.clock().now_ms();
+    f.wait_until(|f| f.group.clock().now_ms() > during_lane_ms + 1).await;
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    f.broker.context.broker.vacate_lane("L", during_lane_ms + 1, true).await.unwrap();
+    send_test(&mut producer, "delayed", during_lane_ms).await;
+    send_test(&mut producer, "held", during_lane_ms + 1).await;
+    assert_eq!(stable.pull("T", 1, 0).await.0, ["paid", "held"]);
     f.stop().await;
 }

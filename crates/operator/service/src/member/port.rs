@@ -148,8 +148,10 @@ impl MemberPort for LocalMember {
         Box::pin(self.on_thread(move |member| Ok(member.is_used_since(&subject, since_ms))))
     }
 
-    fn vacate_lane<'a>(&'a self, name: &'a str, keeps_name: bool) -> Outcome<'a, ()> {
-        Box::pin(async move { self.broker().vacate_lane(name, keeps_name).await.map_err(problem_of) })
+    fn vacate_lane<'a>(&'a self, name: &'a str, deleted_ms: i64, keeps_name: bool) -> Outcome<'a, ()> {
+        Box::pin(
+            async move { self.broker().vacate_lane(name, deleted_ms, keeps_name).await.map_err(problem_of) },
+        )
     }
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()> {
