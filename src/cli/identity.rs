@@ -110,7 +110,7 @@ async fn listing_of(client: &Client) -> Option<Listing<'_>> {
     Some(Listing { name_server: client.config().name_servers.first()?, brokers })
 }
 
-/// What a broker group with the name of the node's own one turns out to be.
+/// A broker group that has the name of the node's own one turns out to be one of these.
 enum Identity {
     Own,
     /// It has another group id, or none, as RocketMQ.

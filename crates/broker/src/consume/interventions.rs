@@ -183,10 +183,10 @@ impl Intervention<'_> {
         // A retry or a dead letter can be newer than an isolation that its original has not been under.
         let is_copy = addressee(message).is_some() || message.topic() == dlq_topic(group);
         let claims = if is_copy { Claims::NONE } else { Claims::of(replica.state(), group) };
-        if let Some(claim) = claims.on(message, &mut 0).filter(|claim| claim.owner != Some(group)) {
+        if let Some(claim) = claims.on(message, &mut 0).filter(|claim| claim.owner() != Some(group)) {
             let reason = format!(
                 "it belongs to the isolated lane {}, and {group} can get it only after that isolation is lifted",
-                claim.lane
+                claim.lane()
             );
             return refusal(ACTION, &reason);
         }

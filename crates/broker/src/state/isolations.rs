@@ -211,14 +211,14 @@ impl Isolations {
 
     /// Returns the claims on the messages of a base group, whose lane set this is.
     pub(super) fn claims(&self, base: &str, lane_set: Option<&LaneSet>) -> Claims {
-        let claimant = |isolation: Arc<Isolation>| {
+        let claim = |isolation: Arc<Isolation>| {
             let lane = &isolation.lane;
             // A canary can have taken the name of a deleted lane.
             let is_isolated = || isolation.end.is_none() || self.has(&name_of(base, lane));
             let is_running = lane_set.is_some_and(|lane_set| lane_set.is_running(lane)) && is_isolated();
-            Claimant { isolation, is_running }
+            Claim { isolation, is_running }
         };
-        Claims(self.of_base(base).into_iter().map(claimant).collect())
+        Claims(self.of_base(base).into_iter().map(claim).collect())
     }
 
     /// Returns the isolations that select any of these delayed messages or dead letters, each fit for the last of their due times. The copy of a
@@ -238,23 +238,26 @@ impl Isolations {
 
 /// An isolation, together with the state of its lane.
 #[derive(Clone)]
-struct Claimant {
+pub(crate) struct Claim {
     isolation: Arc<Isolation>,
     is_running: bool,
 }
 
-/// The effect of an isolation on one message.
-#[derive(Clone, Copy)]
-pub(crate) struct Claim<'a> {
-    /// The lane to which the message belongs.
-    pub(crate) lane: &'a str,
-    /// The only consumer group that gets the message. That of an ended lane goes to nobody.
-    pub(crate) owner: Option<&'a str>,
+impl Claim {
+    /// Returns the lane to which the selected messages belong.
+    pub(crate) fn lane(&self) -> &str {
+        &self.isolation.lane
+    }
+
+    /// Returns the only consumer group that gets these messages. Those of an ended lane go to nobody.
+    pub(crate) fn owner(&self) -> Option<&str> {
+        self.is_running.then_some(self.lane())
+    }
 }
 
 /// The claims in one lane set, sorted by the names of their lanes, so that all broker groups try them in the same order.
 #[derive(Clone, Default)]
-pub(crate) struct Claims(Vec<Claimant>);
+pub(crate) struct Claims(Vec<Claim>);
 
 impl Claims {
     pub(crate) const NONE: Self = Self(Vec::new());
@@ -266,13 +269,11 @@ impl Claims {
     /// Returns the claim on a message, if it has one. Lanes that were running and isolated when the message was stored come first, so
     /// a new test environment can have the expression of an ended one, but gets none of its messages. Adds the estimated CPU cost to
     /// `work`.
-    pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<Claim<'_>> {
+    pub(crate) fn on(&self, record: &RecordView<'_>, work: &mut usize) -> Option<&Claim> {
         let position = record.physical_offset().cast_unsigned();
-        let yields = |claimant: &&Claimant| claimant.isolation.yields_at(position);
+        let yields = |claim: &&Claim| claim.isolation.yields_at(position);
         let all = self.0.iter();
-        let mut in_order = all.clone().filter(|claimant| !yields(claimant)).chain(all.filter(yields));
-        let Claimant { isolation, is_running } =
-            in_order.find(|claimant| claimant.isolation.selects(record, work))?;
-        Some(Claim { lane: &isolation.lane, owner: is_running.then_some(&isolation.lane) })
+        let mut in_order = all.clone().filter(|claim| !yields(claim)).chain(all.filter(yields));
+        in_order.find(|claim| claim.isolation.selects(record, work))
     }
 }

@@ -111,33 +111,17 @@ impl LaneSet {
 
     /// Returns the rules that [`LaneCommand::Forget`] would remove.
     pub(crate) fn rules_before(&self, before: u64) -> Vec<PastRule<'_>> {
-        let mut rules = Vec::new();
-        for (lane, epochs) in &self.lanes {
-            for (epoch, next) in epochs.iter().zip(&epochs[1..]).take(forgotten_count(epochs, before)) {
-                let Some(text) = &epoch.text else { continue };
-                let physical_offsets = epoch.from..next.from;
-                rules.push(PastRule { lane, physical_offsets, text, is_percentage: epoch.has_percentage() });
-            }
-        }
-        rules
+        let of_lanes = self.lanes.iter().flat_map(|(lane, epochs)| {
+            rules_of(lane, epochs).take(forgotten_count(epochs, before)).flatten()
+        });
+        of_lanes.collect()
     }
 
     /// Returns the rules that have been tried before that of a lane, from a physical offset on.
     pub(crate) fn rules_ahead_of(&self, name: &str, from: u64) -> Vec<PastRule<'_>> {
-        let mut rules = Vec::new();
-        for (lane, epochs) in self.lanes.iter().take_while(|(lane, _)| lane.as_str() < name) {
-            let ends = epochs.iter().skip(1).map(|next| next.from).chain([u64::MAX]);
-            for (epoch, end) in epochs.iter().zip(ends).filter(|(_, end)| *end > from) {
-                let Some(text) = &epoch.text else { continue };
-                rules.push(PastRule {
-                    lane,
-                    physical_offsets: epoch.from..end,
-                    text,
-                    is_percentage: epoch.has_percentage(),
-                });
-            }
-        }
-        rules
+        let ahead = self.lanes.iter().take_while(|(lane, _)| lane.as_str() < name);
+        let rules = ahead.flat_map(|(lane, epochs)| rules_of(lane, epochs).flatten());
+        rules.filter(|rule| rule.physical_offsets.end > from).collect()
     }
 
     /// Returns the first lane whose rule matches a message, or else the base group. Only [`Owners`](super::Owners) knows whether an
@@ -194,6 +178,20 @@ fn forgotten_count(epochs: &[LaneEpoch], before: u64) -> usize {
     }
     let passed = epochs.partition_point(|epoch| epoch.from <= before).saturating_sub(1);
     passed.min(epochs.len().saturating_sub(LANE_RULES_KEPT))
+}
+
+/// Returns the rule of each epoch of a lane, or `None` for its end.
+fn rules_of<'a>(lane: &'a str, epochs: &'a [LaneEpoch]) -> impl Iterator<Item = Option<PastRule<'a>>> {
+    let ends = epochs.iter().skip(1).map(|next| next.from).chain([u64::MAX]);
+    epochs.iter().zip(ends).map(move |(epoch, end)| {
+        let text = epoch.text.as_ref()?;
+        Some(PastRule {
+            lane,
+            physical_offsets: epoch.from..end,
+            text,
+            is_percentage: epoch.has_percentage(),
+        })
+    })
 }
 
 #[derive(Debug, Default)]

@@ -69,7 +69,7 @@ impl Owners {
         work: &mut usize,
     ) -> Option<&'a str> {
         if let Some(claim) = self.claims.on(record, work) {
-            return claim.owner;
+            return claim.owner();
         }
         let selected = self.lane_set().map_or(group, |lane_set| lane_set.selected_by_rules(record, work));
         match self.fences.iter().find(|fence| fence.precedes(selected, record, work)) {

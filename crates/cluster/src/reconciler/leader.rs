@@ -436,7 +436,8 @@ impl Reconciler<'_> {
         names: &BTreeSet<String>,
     ) -> Result<(Result<Value, Problem>, Vec<Record>), Problem> {
         let recorder = self.member.recorder();
-        let (version, scope) = (recorder.next_version(), Scope::among(names));
+        let version = recorder.next_version();
+        let scope = Scope::among(names);
         let lane = DeletedLane::of_request(&request, self.member.state());
         // The lane's last state has to be applied before its deletion.
         let mut records = values.records(version + u64::from(lane.is_some()), &scope);

@@ -82,8 +82,11 @@ pub(crate) fn merged(broker: &str, version: u64, peer: &str) -> Record {
 }
 
 pub(crate) fn has_merged_since(set: &RecordSet, broker: &str, peer: &str, since: u64) -> bool {
-    let field = format!("{MERGED_PREFIX}{peer}");
-    set.of_field(&SubjectKind::Broker.named(broker), &field).any(|record| record.version >= since)
+    has_record_since(set, broker, &format!("{MERGED_PREFIX}{peer}"), since)
+}
+
+fn has_record_since(set: &RecordSet, broker: &str, field: &str, since: u64) -> bool {
+    set.of_field(&SubjectKind::Broker.named(broker), field).any(|record| record.version >= since)
 }
 
 /// Returns the record which says that a broker group has given its lanes to `peer`, which was founded separately.
@@ -92,9 +95,7 @@ pub(crate) fn lanes_given(broker: &str, version: u64, peer: &str) -> Record {
 }
 
 pub(crate) fn has_given_lanes(set: &RecordSet, broker: &str, peer: &str) -> bool {
-    let field = format!("{LANES_PREFIX}{peer}");
-    let mut given = set.of_field(&SubjectKind::Broker.named(broker), &field);
-    given.any(|record| record.version >= generation_start(set, peer))
+    has_record_since(set, broker, &format!("{LANES_PREFIX}{peer}"), generation_start(set, peer))
 }
 
 pub(crate) fn service(broker: &str, version: u64, is_in_service: bool) -> Record {

@@ -30,11 +30,11 @@ pub(crate) fn pass_reason_of(
     let position = copy.as_ref().unwrap_or(message).physical_offset().cast_unsigned();
     let state = replica.state();
     let claims = Claims::of(state, group);
-    if let Some(claim) = claims.on(message, &mut 0).filter(|claim| claim.owner != Some(group))
+    if let Some(claim) = claims.on(message, &mut 0).filter(|claim| claim.owner() != Some(group))
         && copy.is_none()
     {
         // An ended lane may have consumed the message, or have given it up.
-        return (claim.lane != group).then_some(PassReason::Filtered);
+        return (claim.lane() != group).then_some(PassReason::Filtered);
     }
     let judge = |record: &RecordView<'_>,
                  passed: Option<PassReason>,

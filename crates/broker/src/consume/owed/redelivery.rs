@@ -173,8 +173,8 @@ impl<'a> IsolationGuard<'a> {
         let is_kept = match self {
             Self::All { has_ended } => !has_ended,
             Self::Claimed { claims, holder, recipient } => {
-                let claim = claims.on(record, &mut 0).filter(|claim| claim.owner != Some(recipient))?;
-                claim.owner == Some(holder)
+                let claim = claims.on(record, &mut 0).filter(|claim| claim.owner() != Some(recipient))?;
+                claim.owner() == Some(holder)
             }
         };
         Some(if is_kept { Choice::Keep } else { Choice::Drop })
