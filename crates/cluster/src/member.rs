@@ -11,6 +11,7 @@ use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
+use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, Journal, RecordSet, RoutePhase, Stage, State, Subject};
 use raftmq_raft::{DesiredRole, GroupId, GroupStatus};
 use raftmq_remoting::Command;
@@ -69,8 +70,8 @@ pub trait MemberPort: Send + Sync {
     fn reconcile_users(&self, subjects: BTreeSet<Subject>) -> Outcome<'_, ()>;
     /// Returns true if a topic has messages from after this time, or if a consumer group has consumers.
     fn is_in_use(&self, subject: Subject, since_ms: i64) -> Outcome<'_, bool>;
-    /// Deletes an ended lane at once, and gives its messages to its base group. With `keeps_name`, an empty ended lane stays.
-    fn vacate_lane<'a>(&'a self, name: &'a str, deleted_ms: i64, keeps_name: bool) -> Outcome<'a, ()>;
+    /// Deletes an ended lane at once, and gives its messages to its base group.
+    fn vacate_lane<'a>(&'a self, name: &'a str, missed: MissedDeletion) -> Outcome<'a, ()>;
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()>;
     fn release_readers<'a>(

@@ -10,10 +10,9 @@ use crate::consume::deploy_task::vacate_lane;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::metadata::dynamic_config::DynamicConfig;
-use crate::metadata::{GroupChange, RequestModeChange, backdate_isolations};
-use crate::retain::deletion::{GroupDeletion, TopicDeletion};
+use crate::metadata::{GroupChange, RequestModeChange};
+use crate::retain::deletion::{GroupDeletion, MissedDeletion, TopicDeletion};
 use crate::retain::lane_deletion::check_deletion;
-use crate::state::delivery_attributes::LANE_ISOLATED;
 use crate::state::{Handover, HandoverCommand, Journal, JournalCommand, LayoutCommand, LayoutTable};
 
 impl<C: Connection> Broker<C> {
@@ -58,30 +57,24 @@ impl<C: Connection> Broker<C> {
         }
         let group = deletion.name;
         Box::pin(check_deletion(&self.deploy_task_parts(), group)).await?;
-        self.deletions.delete_group(deletion).await?;
+        self.deletions.delete_group(deletion, None).await?;
         self.clients.restart_subscriptions(group);
         Ok(())
     }
 
-    /// Deletes an ended lane that the cluster has deleted at `deleted_ms`, without waiting for any consumers. Its base group gets its
-    /// messages first. Does nothing to any other consumer group. With `keeps_name`, an empty ended lane that is not isolated
-    /// takes its place.
+    /// Deletes an ended lane that the rest of the cluster has deleted, without waiting for any consumers. Its base group gets its
+    /// messages first. Does nothing to any other consumer group.
     ///
     /// # Errors
     /// The base group has no room for these messages, this member does not lead, or the log takes no change.
-    pub async fn vacate_lane(&self, name: &str, deleted_ms: i64, keeps_name: bool) -> Result<(), Error> {
+    pub async fn vacate_lane(&self, name: &str, missed: MissedDeletion) -> Result<(), Error> {
         let group = self.replica.state().groups.get(name);
         let Some(lane) = group.as_ref().and_then(|group| group.lane()).filter(|lane| lane.has_ended) else {
             return Ok(());
         };
         Box::pin(vacate_lane(&self.deploy_task_parts(), name, lane.base)).await?;
-        self.deletions.delete_group(GroupDeletion { name, with_offsets: true }).await?;
+        self.deletions.delete_group(GroupDeletion { name, with_offsets: true }, Some(missed)).await?;
         self.clients.restart_subscriptions(name);
-        Box::pin(backdate_isolations(&self.replica, lane.base, name, deleted_ms)).await?;
-        if let Some(mut empty) = group.filter(|_| keeps_name).map(Arc::unwrap_or_clone) {
-            empty.attributes.remove(LANE_ISOLATED);
-            Box::pin(self.consumer_groups.put_group(empty)).await?;
-        }
         Ok(())
     }
 

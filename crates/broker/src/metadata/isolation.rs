@@ -58,29 +58,31 @@ pub(super) async fn isolation_change(
     Ok(Change::from_commands::<Isolations>(entries.map(NamedCommand::Put))?)
 }
 
-/// Returns the change, if any, that has to be stored together with the deletion of a consumer group.
-pub(crate) fn isolation_after_deletion(replica: &Replica, name: &str) -> Result<Option<Change>, Error> {
-    let Some(present) = replica.state().isolation_of(name) else { return Ok(None) };
-    let commands = [NamedCommand::Put(present.until(now(replica))), removal(&present)];
-    Ok(Change::from_commands::<Isolations>(commands)?)
-}
-
-/// Moves the end of a deleted lane's isolations back to the time at which the cluster has deleted it. They would otherwise cover the
-/// messages that producers have made since then.
-pub(crate) async fn backdate_isolations(
-    replica: &Arc<Replica>,
-    base: &str,
-    lane: &str,
-    time_ms: i64,
-) -> Result<(), Error> {
+/// Returns the change, if any, that has to be stored together with the deletion of a consumer group. If the rest of the cluster has
+/// deleted a lane earlier, at `deleted_ms`, its isolations end at that time. They would otherwise cover the messages made since then.
+pub(crate) fn isolation_after_deletion(
+    replica: &Replica,
+    name: &str,
+    deleted_ms: Option<i64>,
+) -> Result<Option<Change>, Error> {
     let state = replica.state();
-    for isolation in state.isolations.earlier_of(base, lane) {
-        if let Some(end) = isolation.end.filter(|end| end.time_ms > time_ms) {
-            let earlier = isolation.until(IsolationEnd { time_ms, ..end });
-            put_isolation(state, &Leadership::current(replica)?, earlier).await?;
+    let group = state.groups.get(name);
+    let Some(lane) = group.as_ref().and_then(|group| group.lane()) else { return Ok(None) };
+    let mut end = now(replica);
+    let mut commands = Vec::new();
+    if let Some(time_ms) = deleted_ms {
+        end.time_ms = end.time_ms.min(time_ms);
+        for earlier in state.isolations.earlier_of(lane.base, name) {
+            let too_late = earlier.end.filter(|end| end.time_ms > time_ms);
+            commands.extend(
+                too_late.map(|end| NamedCommand::Put(earlier.until(IsolationEnd { time_ms, ..end }))),
+            );
         }
     }
-    Ok(())
+    if let Some(present) = state.isolations.present_of(lane.base, name) {
+        commands.extend([NamedCommand::Put(present.until(end)), removal(&present)]);
+    }
+    Ok(Change::from_commands::<Isolations>(commands)?)
 }
 
 /// Adds the ended isolation of another broker group, or prolongs it for later messages. A present one tells a new broker group that

@@ -39,7 +39,7 @@ pub use consumer_groups::ConsumerGroupRegistry;
 pub use drain_board::{DrainBoard, DrainProgress};
 pub use group_change::GroupChange;
 pub use inheritance::{Definition, OWN_SETTINGS};
-pub(crate) use isolation::{backdate_isolations, isolation_after_deletion, put_isolation, remove_isolation};
+pub(crate) use isolation::{isolation_after_deletion, put_isolation, remove_isolation};
 pub(crate) use lanes::LaneChecks;
 pub use lanes::check_lane_rule;
 pub use request_modes::RequestModeChange;

@@ -21,6 +21,7 @@ use crate::queue::reader::QueueReader;
 use crate::queue::retry_queues::{GroupTopic, is_retry_queue, is_retry_queue_of, is_shared};
 use crate::replica::Replica;
 use crate::retain::lite_cleaner::remove_children;
+use crate::state::delivery_attributes::LANE_ISOLATED;
 use crate::state::{
     CLAIMS_FEATURE_LEVEL, DELETIONS_FEATURE_LEVEL, DeletionCommand, ExpiryCommand, ExpiryOffsets,
     GroupCommand, Groups, LaneCommand, Lanes, Named, NamedCommand, Note, OffsetCommand, OffsetCommit,
@@ -60,6 +61,21 @@ pub struct GroupDeletion<'a> {
     pub name: &'a str,
     /// True to delete its offsets, leases and retries too, even those of a consumer group that was deleted before.
     pub with_offsets: bool,
+}
+
+/// The deletion of a lane that the rest of the cluster has carried out without this broker group.
+#[derive(Clone, Copy, Debug)]
+pub struct MissedDeletion {
+    pub time_ms: i64,
+    pub name: LaneName,
+}
+
+/// The name of a deleted lane is in one of these states afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LaneName {
+    Free,
+    /// An empty ended lane that is not isolated keeps the name, so that its consumers do not create an ordinary consumer group.
+    Reserved,
 }
 
 /// Carries out deletions.
@@ -179,7 +195,11 @@ impl Deletions {
     }
 
     /// Succeeds if the consumer group does not exist.
-    pub(crate) async fn delete_group(&self, deletion: GroupDeletion<'_>) -> Result<(), Error> {
+    pub(crate) async fn delete_group(
+        &self,
+        deletion: GroupDeletion<'_>,
+        missed: Option<MissedDeletion>,
+    ) -> Result<(), Error> {
         let mut leadership = Leadership::current(&self.replica)?;
         let GroupDeletion { name, with_offsets } = deletion;
         let state = self.replica.state();
@@ -193,7 +213,7 @@ impl Deletions {
             // already. Wait for those being written, and discard the rest, including any that arrive during the deletion.
             let lock = leadership.lock_copies_and_commits().await;
             self.offsets.discard_group(name);
-            let outcome = Box::pin(self.remove_group(&lock, name, clean_offsets)).await;
+            let outcome = Box::pin(self.remove_group(&lock, name, clean_offsets, missed)).await;
             self.offsets.discard_group(name);
             outcome?;
         }
@@ -201,10 +221,16 @@ impl Deletions {
     }
 
     /// Removes a consumer group, and if `with_offsets` is set, the offsets, leases and retries that it and its lanes have.
-    async fn remove_group(&self, lock: &CopyLock<'_>, group: &str, with_offsets: bool) -> Result<(), Error> {
+    async fn remove_group(
+        &self,
+        lock: &CopyLock<'_>,
+        group: &str,
+        with_offsets: bool,
+        missed: Option<MissedDeletion>,
+    ) -> Result<(), Error> {
         if !with_offsets {
             self.retries.keep_apart(lock, group).await?;
-            return self.store_group_removal(lock, group, None).await;
+            return self.store_group_removal(lock, group, None, missed).await;
         }
         forget_starts(self.replica.state(), lock, group, None).await?;
         let lanes = self.replica.state().groups.lanes_of(group);
@@ -217,7 +243,7 @@ impl Deletions {
             self.retries.forget_void_leases(lock, &lane.name).await?;
         }
         let kept = self.discard_all_retries(lock, group).await?;
-        self.store_group_removal(lock, group, Some(kept)).await?;
+        self.store_group_removal(lock, group, Some(kept), missed).await?;
         self.retries.forget_void_leases(lock, group).await
     }
 
@@ -261,11 +287,20 @@ impl Deletions {
         leadership: &Leadership,
         name: &str,
         kept: Option<Vec<OffsetCommit>>,
+        missed: Option<MissedDeletion>,
     ) -> Result<(), Error> {
         remove_fences(leadership, self.replica.state().fences.of_base(name)).await?;
-        let isolation = isolation_after_deletion(&self.replica, name)?;
-        let mut change =
-            Change::append::<Groups>(isolation, &GroupCommand::Delete { name: name.to_owned() })?;
+        let isolation = isolation_after_deletion(&self.replica, name, missed.map(|missed| missed.time_ms))?;
+        let is_reserved = missed.is_some_and(|missed| missed.name == LaneName::Reserved);
+        let command = match self.replica.state().groups.get(name).filter(|_| is_reserved) {
+            Some(lane) => {
+                let mut empty = Arc::unwrap_or_clone(lane);
+                empty.attributes.remove(LANE_ISOLATED);
+                GroupCommand::Put(empty)
+            }
+            None => GroupCommand::Delete { name: name.to_owned() },
+        };
+        let mut change = Change::append::<Groups>(isolation, &command)?;
         if let Some(kept) = kept {
             change = change
                 .with_command::<Offsets>(&OffsetCommand::ForgetGroup(name.to_owned()))?

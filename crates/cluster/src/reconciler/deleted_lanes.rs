@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raftmq_api::{ChangeGroup, Problem};
+use raftmq_broker::retain::deletion::{LaneName, MissedDeletion};
 use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, Lane};
 use raftmq_broker::state::{Record, Subject, SubjectKind};
 use tokio::time::Instant;
@@ -34,12 +35,8 @@ impl DeletedLanes {
         let subject = SubjectKind::Group.named(name);
         let own = groups.get(name).filter(|_| record.subject.kind == SubjectKind::Group);
         let Some(lane) = own.as_ref().and_then(|own| own.lane()) else { return Ok(true) };
-        let records = member.records(|set| View::new(set, member.name()).of(&subject));
         if record.field == CREATION {
-            let deletion =
-                records.iter().find(|known| lane.has_ended && is_deletion(known) && ***known < *record);
-            let Some(deletion) = deletion else { return Ok(true) };
-            return vacate(member, name, deletion, false).await;
+            return make_way_for(member, record, lane).await;
         }
         if last_state.is_none() && !is_deletion(record)
             || !lane.has_ended && is_overridden(member, &subject, record)
@@ -55,14 +52,10 @@ impl DeletedLanes {
         if last_state.is_some() {
             return self.reserve(member, name, record).await;
         }
-        let is_created_again = records
-            .iter()
-            .any(|later| [CREATION, FURTHER_CREATION].contains(&later.field.as_str()) && **later > *record);
-        // Only an ordinary consumer group is awaited.
-        if is_created_again || !member.state().awaited_readers.of_group(name).is_empty() {
-            return vacate(member, name, record, false).await;
+        match is_name_taken(member, record) {
+            true => vacate(member, name, record, LaneName::Free).await,
+            false => self.free_when_unused(member, record).await,
         }
-        self.free_when_unused(member, record).await
     }
 
     /// Returns true if a subject is an emptied lane whose name is not free yet.
@@ -71,7 +64,7 @@ impl DeletedLanes {
     }
 
     async fn reserve(&mut self, member: &Member, name: &str, deletion: &Record) -> Result<bool, Problem> {
-        let is_empty = vacate(member, name, deletion, true).await?;
+        let is_empty = vacate(member, name, deletion, LaneName::Reserved).await?;
         self.0.extend(is_empty.then(|| (name.to_owned(), Instant::now())));
         Ok(is_empty)
     }
@@ -87,8 +80,27 @@ impl DeletedLanes {
         if may_be_used {
             *used_at = Instant::now();
         }
-        Ok(used_at.elapsed() >= REGISTRATION_TIME && vacate(member, name, deletion, false).await?)
+        Ok(used_at.elapsed() >= REGISTRATION_TIME && vacate(member, name, deletion, LaneName::Free).await?)
     }
+}
+
+/// Removes an ended lane if its deletion precedes the creation of a consumer group with its name. Returns false if that has to wait.
+async fn make_way_for(member: &Member, creation: &Record, lane: Lane<'_>) -> Result<bool, Problem> {
+    let records = member.records(|set| View::new(set, member.name()).of(&creation.subject));
+    match records.iter().find(|known| lane.has_ended && is_deletion(known) && ***known < *creation) {
+        Some(deletion) => vacate(member, &creation.subject.name, deletion, LaneName::Free).await,
+        None => Ok(true),
+    }
+}
+
+/// Returns true if another consumer group has got the name of a lane since its deletion.
+fn is_name_taken(member: &Member, deletion: &Record) -> bool {
+    let records = member.records(|set| View::new(set, member.name()).of(&deletion.subject));
+    let is_created_again = records
+        .iter()
+        .any(|later| [CREATION, FURTHER_CREATION].contains(&later.field.as_str()) && **later > *deletion);
+    // Only an ordinary consumer group is awaited.
+    is_created_again || !member.state().awaited_readers.of_group(&deletion.subject.name).is_empty()
 }
 
 /// Ends a lane, with the isolation that it has had elsewhere.
@@ -112,15 +124,15 @@ async fn end(
 }
 
 /// Returns false if the lane cannot be emptied yet.
-async fn vacate(member: &Member, name: &str, deletion: &Record, keeps_name: bool) -> Result<bool, Problem> {
-    match member.vacate_lane(name, deletion.version.cast_signed(), keeps_name).await {
+async fn vacate(member: &Member, lane: &str, deletion: &Record, name: LaneName) -> Result<bool, Problem> {
+    match member.vacate_lane(lane, MissedDeletion { time_ms: deletion.version.cast_signed(), name }).await {
         Ok(()) => Ok(true),
         Err(problem) if is_temporary(&problem) => Err(problem),
         Err(problem) => {
             tracing::warn!(
                 event = "setting-differs",
                 broker = member.name(),
-                subject = name,
+                subject = lane,
                 %problem,
                 "this broker group still has a lane that the cluster has deleted"
             );

@@ -24,7 +24,7 @@ impl IsolationKeeper {
     pub(super) async fn advance<C: Connection>(
         &mut self,
         parts: &DeployTaskParts<'_, C>,
-        leadership: &Leadership,
+        leadership: &mut Leadership,
     ) -> Result<(), Error> {
         let state = parts.replica.state();
         let all = state.isolations.all();
@@ -33,10 +33,11 @@ impl IsolationKeeper {
         let Some(visible_ms) = end.visible_ms else {
             let timers = parts.timers.clone();
             let last_due_ms = parts.replica.read(move |_: &Replica| timers.last_due_ms()).await??;
-            // An operator may have lifted the isolation meanwhile.
-            if state.isolations.has(isolation.name()) {
+            // Meanwhile, an operator may have lifted the isolation, or a deletion may have moved its end.
+            let lock = leadership.lock_copies().await;
+            if state.isolations.get(isolation.name()).is_some_and(|present| present.end == Some(end)) {
                 let end = end.with_last_due(last_due_ms.unwrap_or(i64::MIN));
-                put_isolation(state, leadership, isolation.until(end)).await?;
+                put_isolation(state, &lock, isolation.until(end)).await?;
             }
             return Ok(());
         };

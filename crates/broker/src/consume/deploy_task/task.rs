@@ -91,7 +91,7 @@ impl<C: Connection> LeaderTask for DeployTask<'_, C> {
                         Box::pin(review_fence(parts, &leadership, &fence)).await.map(|()| false),
                     );
                 }
-                Box::pin(isolation_keeper.advance(parts, &leadership))
+                Box::pin(isolation_keeper.advance(parts, &mut leadership))
                     .await
                     .unwrap_or_else(|error| step.fail(error));
                 watch.remove_floors(parts, &leadership).await.unwrap_or_else(|error| step.fail(error));

@@ -6,6 +6,7 @@ use raftmq_broker::consume::owed::PassReason;
 use raftmq_broker::consume::resets::OffsetTarget;
 use raftmq_broker::metadata::{Definition, GroupChange};
 use raftmq_broker::queue::reader::QueueReader;
+use raftmq_broker::retain::deletion::{LaneName, MissedDeletion};
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_ISOLATED, LANE_RULE};
 use raftmq_message::RecordView;
 use raftmq_world::{Clock, SystemClock};
@@ -484,6 +485,10 @@ async fn operator_can_deliver_a_test_message_again_only_to_its_lane() {
     f.stop().await;
 }
 
+async fn vacate(f: &Fixture, time_ms: i64, name: LaneName) {
+    f.broker.context.broker.vacate_lane("L", MissedDeletion { time_ms, name }).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vacated_lane_leaves_its_messages_to_its_base_group_unless_it_is_isolated() {
     for is_isolated in [false, true] {
@@ -507,7 +512,7 @@ async fn vacated_lane_leaves_its_messages_to_its_base_group_unless_it_is_isolate
         .await;
         drop(stable);
         change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-        f.broker.context.broker.vacate_lane("L", LATER_MS, false).await.unwrap();
+        vacate(&f, LATER_MS, LaneName::Free).await;
         create_lane(&f, "L").await;
         send_test(&mut producer, "new", LATER_MS).await;
         let mut tester = Puller::push(&f, "L", "successor", &[("T", "*")]).await;
@@ -548,9 +553,29 @@ async fn isolation_of_a_vacated_lane_covers_no_message_that_was_made_after_the_d
     let during_lane_ms = f.group.clock().now_ms();
     f.wait_until(|f| f.group.clock().now_ms() > during_lane_ms + 1).await;
     change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
-    f.broker.context.broker.vacate_lane("L", during_lane_ms + 1, true).await.unwrap();
+    vacate(&f, during_lane_ms + 1, LaneName::Reserved).await;
     send_test(&mut producer, "delayed", during_lane_ms).await;
     send_test(&mut producer, "held", during_lane_ms + 1).await;
     assert_eq!(stable.pull("T", 1, 0).await.0, ["paid", "held"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vacated_lane_keeps_its_name_and_none_of_its_expressions_outlasts_the_deletion() {
+    let (f, mut producer, mut stable) = start().await;
+    let during_lane_ms = f.group.clock().now_ms();
+    f.wait_until(|f| f.group.clock().now_ms() > during_lane_ms + 1).await;
+    change(&f, "L", &[(LANE_RULE, "env = 'other'")]).await.unwrap();
+    change(&f, "L", &[(LANE_ENDED, "true")]).await.unwrap();
+    for _ in 0..2 {
+        vacate(&f, during_lane_ms + 1, LaneName::Reserved).await;
+        let group = f.state.groups.get("L").unwrap();
+        assert!(group.lane().is_some_and(|lane| lane.has_ended && !lane.is_isolated));
+    }
+    send_test(&mut producer, "delayed", during_lane_ms).await;
+    send_test(&mut producer, "held", during_lane_ms + 1).await;
+    assert_eq!(stable.pull("T", 1, 0).await.0, ["paid", "held"]);
+    vacate(&f, during_lane_ms + 1, LaneName::Free).await;
+    assert!(!f.state.groups.has("L"));
     f.stop().await;
 }

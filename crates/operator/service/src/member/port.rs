@@ -10,6 +10,7 @@ use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
+use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, RoutePhase, Stage, Subject, perm};
 use raftmq_cluster::call::{Answer, Call, MemberReport};
 use raftmq_cluster::layout::Layout;
@@ -148,10 +149,8 @@ impl MemberPort for LocalMember {
         Box::pin(self.on_thread(move |member| Ok(member.is_used_since(&subject, since_ms))))
     }
 
-    fn vacate_lane<'a>(&'a self, name: &'a str, deleted_ms: i64, keeps_name: bool) -> Outcome<'a, ()> {
-        Box::pin(
-            async move { self.broker().vacate_lane(name, deleted_ms, keeps_name).await.map_err(problem_of) },
-        )
+    fn vacate_lane<'a>(&'a self, name: &'a str, missed: MissedDeletion) -> Outcome<'a, ()> {
+        Box::pin(async move { self.broker().vacate_lane(name, missed).await.map_err(problem_of) })
     }
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()> {
