@@ -232,6 +232,7 @@ impl<C: Connection> Broker<C> {
             topics.clone(),
             offsets.clone(),
             send_encoder.clone(),
+            delivery_control.topics_elsewhere.clone(),
             env.threads.clone(),
             copies_bytes,
         ));

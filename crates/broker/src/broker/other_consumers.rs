@@ -99,10 +99,10 @@ impl<C: Connection> Broker<C> {
         let leadership = Leadership::current(&self.replica)?;
         let running = self.roster().running();
         let queues = self.queues.clone();
-        let delivery_control = self.delivery_control.clone();
+        let topics_elsewhere = self.delivery_control.topics_elsewhere.clone();
         let compare = move |replica: &Replica| {
             let comparison = Comparison { replica, queues, running, others };
-            delivery_control.set_topics_elsewhere(comparison.topics_elsewhere());
+            topics_elsewhere.replace(comparison.topics_elsewhere());
             comparison.commands()
         };
         write_in_parts(&leadership, self.replica.read(compare).await?).await

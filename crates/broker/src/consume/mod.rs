@@ -18,6 +18,7 @@
 //! | `reader_list` | the readers that are reported to other broker groups |
 //! | `former_starts` | what a consumer group forgets with its offsets |
 //! | `start_marks` | the consumers that have begun a queue after its deletion |
+//! | `topics_elsewhere` | the topics that consumer groups read only on other broker groups |
 
 pub(crate) mod broadcasters;
 pub mod deploy;
@@ -38,3 +39,4 @@ pub mod resets;
 mod rewinds;
 mod skips;
 pub(crate) mod start_marks;
+pub(crate) mod topics_elsewhere;

@@ -1,10 +1,8 @@
 //! [`DeliveryControl`]: the rules that pulls and pops share about which messages a reader may get, and when.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use raftmq_message::topic::retry_topic;
 
 use super::other_filters::{OtherFilter, OtherFilterCache, Presence};
@@ -13,6 +11,7 @@ use super::read_policy::{Leftovers, OtherFilters, ReadPolicy, RetryFilter, Verdi
 use super::retry_reader::RetryReader;
 use crate::clients::{Audience, SubscriptionLookup, Subscriptions};
 use crate::consume::filter_cache::FilterCache;
+use crate::consume::topics_elsewhere::TopicsElsewhere;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
 use crate::queue::retry_names::popped_topic;
@@ -39,8 +38,7 @@ pub(crate) struct DeliveryControl {
     pub(crate) filters: FilterCache,
     pub(crate) pace: Pace,
     other_filters: OtherFilterCache,
-    /// For each consumer group, the topics that it has begun on other broker groups, and that this one lacks.
-    topics_elsewhere: RwLock<BTreeMap<String, Arc<BTreeSet<String>>>>,
+    pub(crate) topics_elsewhere: Arc<TopicsElsewhere>,
 }
 
 impl DeliveryControl {
@@ -51,16 +49,8 @@ impl DeliveryControl {
             filters: FilterCache::default(),
             pace: Pace::default(),
             other_filters: OtherFilterCache::default(),
-            topics_elsewhere: RwLock::default(),
+            topics_elsewhere: Arc::default(),
         }
-    }
-
-    pub(crate) fn topics_elsewhere(&self, group: &str) -> Arc<BTreeSet<String>> {
-        self.topics_elsewhere.read().get(group).cloned().unwrap_or_default()
-    }
-
-    pub(crate) fn set_topics_elsewhere(&self, by_group: BTreeMap<String, Arc<BTreeSet<String>>>) {
-        *self.topics_elsewhere.write() = by_group;
     }
 
     /// Returns true if a reader gets no messages for now. `client_id` is called only if the answer depends on it. During a
@@ -139,7 +129,7 @@ impl DeliveryControl {
                 RetryFilter::ByOrigin(RetryReader {
                     own: own.clone(),
                     variants: audience.variants.clone(),
-                    topics_elsewhere: self.topics_elsewhere(name),
+                    topics_elsewhere: self.topics_elsewhere.of_group(name),
                 })
             });
             return filter.map(|filter| self.read_policy_of_retries(name, filter)).unwrap_or_default();

@@ -44,7 +44,7 @@ impl Takers {
         // A pop of a light queue reads no retries.
         let pops = parts.offsets.readers.pop_filters(group).into_iter();
         let pops = pops.filter(|(topic, _)| !parts.replica.is_light_queue(topic)).map(unregistered).collect();
-        let topics_elsewhere = parts.delivery_control.topics_elsewhere(group);
+        let topics_elsewhere = parts.delivery_control.topics_elsewhere.of_group(group);
         Self { group: group.to_owned(), variants, pops, topics_elsewhere }
     }
 

@@ -9,7 +9,7 @@ use raftmq_message::topic::{SCHEDULE_TOPIC, retry_topic};
 
 use super::backlog::topics_of;
 use super::redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery};
-use super::retries::{Retries, likely_topic};
+use super::retries::Retries;
 use crate::error::Error;
 use crate::leader::{CopyLock, Leadership};
 use crate::queue::reader::QueueReader;
@@ -71,7 +71,7 @@ impl Retries {
             let name = heir.to_owned();
             let is_selected = is_selected.clone();
             let choose = move |retries: &Self, replica: &Replica, record: &RecordView<'_>| {
-                let topic = likely_topic(replica.state(), &group, record);
+                let topic = retries.likely_topic(&group, record);
                 match is_retry_of(replica, &group, record) && topic.is_some_and(|topic| is_selected(&topic)) {
                     // A pop's retry needs a right to its topic, which only a queue for that topic enforces.
                     true => Choice::Copy(match GroupTopic::of_retry(record) {

@@ -11,6 +11,7 @@ use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 
 use crate::consume::offsets::PendingOffsets;
+use crate::consume::topics_elsewhere::TopicsElsewhere;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::LEASE_END_BYTES_MAX;
@@ -21,7 +22,7 @@ use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::retried_topic;
 use crate::queue::retry_queues::{GroupTopic, addressee, is_retry_queue, retry_queue_count};
 use crate::replica::Replica;
-use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, State};
+use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, ReaderKey};
 
 /// One entry moves at most this many messages.
 const MOVED_PER_ENTRY_MAX: usize = 1024;
@@ -34,6 +35,7 @@ pub struct Retries {
     topics: Arc<TopicRegistry>,
     pub(super) offsets: Arc<PendingOffsets>,
     pub(crate) encoder: Arc<SendEncoder>,
+    topics_elsewhere: Arc<TopicsElsewhere>,
     threads: Arc<dyn Threads>,
     /// An entry takes no more copies once it has this many bytes.
     pub(crate) entry_bytes: usize,
@@ -63,10 +65,11 @@ impl Retries {
         topics: Arc<TopicRegistry>,
         offsets: Arc<PendingOffsets>,
         encoder: Arc<SendEncoder>,
+        topics_elsewhere: Arc<TopicsElsewhere>,
         threads: Arc<dyn Threads>,
         entry_bytes: usize,
     ) -> Self {
-        Self { replica, topics, offsets, encoder, threads, entry_bytes }
+        Self { replica, topics, offsets, encoder, topics_elsewhere, threads, entry_bytes }
     }
 
     /// Returns false while the group may return to a release that knows no spare names and no cutoffs.
@@ -208,11 +211,38 @@ impl Retries {
         match to {
             Destination::Pulled { except: Some(except) } if retried_topic(record) == Some(except) => None,
             Destination::Pulled { .. } => Some(retry_topic(group)),
-            Destination::Popped => Some(match likely_topic(state, group, record).filter(can_be_popped) {
+            Destination::Popped => Some(match self.likely_topic(group, record).filter(can_be_popped) {
                 Some(topic) => self.queue_for(GroupTopic { group, topic: &topic }),
                 None => dlq_topic(group),
             }),
         }
+    }
+
+    /// Returns [`retried_topic`], unless the group reads a message's first topic instead of its dead letters, or the reverse. This is a
+    /// guess, so it may decide where a retry goes, but not that it is given up.
+    pub(super) fn likely_topic(&self, group: &str, retry: &RecordView<'_>) -> Option<String> {
+        let offsets = &self.replica.state().offsets;
+        let named = retried_topic(retry)?;
+        if GroupTopic::of_retry(retry).is_some() || offsets.has_begun(group, named) {
+            return Some(named.to_owned());
+        }
+        if is_dead_letter_queue(named) {
+            // A tool can send a consumer group the dead letters of a topic that this group does not read.
+            let first = retry.property(names::RETRY_TOPIC);
+            let instead = first.filter(|first| self.reads(group, first) && !self.reads(group, named));
+            return Some(instead.unwrap_or(named).to_owned());
+        }
+        let mut topics = offsets.of_group(group).into_iter().map(|commit| commit.topic);
+        let dead_letters = topics.find(|topic| group_of_dlq_topic(topic).is_some_and(|owner| owner != group));
+        Some(dead_letters.unwrap_or_else(|| named.to_owned()))
+    }
+
+    /// Returns true if a consumer group reads a topic on any broker group.
+    fn reads(&self, group: &str, topic: &str) -> bool {
+        let state = self.replica.state();
+        state.offsets.has_begun(group, topic)
+            || state.awaited_readers.since(ReaderKey { group, topic, broadcaster: None }).is_some()
+            || self.topics_elsewhere.of_group(group).contains(topic)
     }
 
     /// Returns the queues of a retry topic.
@@ -230,28 +260,6 @@ impl Retries {
         }
         self.replica.state().pops.cursor(queue).unwrap_or(0).max(stored.start)..stored.end
     }
-}
-
-/// Returns [`retried_topic`], or the dead letters of another group if the group reads those instead of that topic. This
-/// is a guess, so it may decide where a retry goes, but not that it is given up.
-pub(super) fn likely_topic(state: &State, group: &str, retry: &RecordView<'_>) -> Option<String> {
-    // A tool can send a consumer group the dead letters of a topic that this group does not read.
-    let is_forwarded = |named: &str| {
-        retry.property(names::DEAD_IN) == Some(named)
-            && retry.property(names::READ_FROM).is_none()
-            && !state.offsets.has_begun(group, named)
-    };
-    let named = retried_topic(retry).filter(|named| !is_forwarded(named));
-    let named = named.or_else(|| retry.property(names::RETRY_TOPIC))?;
-    let is_certain = GroupTopic::of_retry(retry).is_some()
-        || is_dead_letter_queue(named)
-        || state.offsets.has_begun(group, named);
-    let others = if is_certain { Vec::new() } else { state.offsets.of_group(group) };
-    let dead_letters = others
-        .into_iter()
-        .map(|commit| commit.topic)
-        .find(|topic| group_of_dlq_topic(topic).is_some_and(|owner| owner != group));
-    Some(dead_letters.unwrap_or_else(|| named.to_owned()))
 }
 
 fn start_command(group: &str, topic: &str, offsets: Vec<(u32, u64)>) -> PopCommand {

@@ -884,3 +884,48 @@ async fn dead_letter_of_another_group_that_a_tool_sends_as_a_retry_reaches_a_con
     assert_eq!(bodies(&client.pop(PopHeader { poll_time: 9000, ..pop_of(1) }).await), ["again"]);
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_dead_letter_that_dies_again_is_resent_to_a_consumer_that_pops() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut give_up = super::retries::send_back(&f, 0, "-1");
+    give_up.ext.set("group", "other");
+    client.call_ok(give_up).await;
+    let held = client.pop(pop_of(1)).await;
+    client.call_ok(held[0].acknowledgement()).await;
+    let properties = "RETRY_TOPIC\u{1}T\u{2}__DEAD_IN\u{1}%DLQ%other\u{2}".into();
+    let header = SendHeader { properties, reconsume_times: 99, ..send_header("%RETRY%G") };
+    client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("again")).await;
+    let dead = f.wait_for_records("%DLQ%G", 0, 1).await;
+    let broker = &f.broker.context.broker;
+    let mut copy = RecordBuffer::default();
+    assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
+    broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+    assert_eq!(bodies(&client.pop(PopHeader { poll_time: 9000, ..pop_of(1) }).await), ["again"]);
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_of_dead_letters_on_another_broker_group_is_not_popped_with_its_first_topic() {
+    let (other, mut client) = start_with(&["a"]).await;
+    let mut give_up = super::retries::send_back(&other, 0, "-1");
+    give_up.ext.set("group", "other");
+    client.call_ok(give_up).await;
+    other.wait_for_records("%DLQ%other", 0, 1).await;
+    Puller::push(&other, "G", "reader", &[("%DLQ%other", "*")]).await.commit("%DLQ%other", 1).await;
+    other.wait_until(|other| other.state.offsets.has_begun("G", "%DLQ%other")).await;
+    let mut list = raftmq_broker::ReaderList::default();
+    list.merge(other.broker.context.broker.consumer_report(&list.digests()).unwrap().readers);
+    let (f, mut client) = start_with(&["a"]).await;
+    let readers = raftmq_broker::OtherReaders { broker: "other".into(), list, since: 0, is_complete: true };
+    f.broker.context.broker.await_readers(vec![readers]).await.unwrap();
+    let held = client.pop(pop_of(1)).await;
+    client.call_ok(held[0].acknowledgement()).await;
+    store_retry(&mut client, "RETRY_TOPIC=T;__DEAD_IN=%DLQ%other;", "failed").await;
+    store_retry(&mut client, "RETRY_TOPIC=T;", "own").await;
+    f.wait_for_records("%RETRY%G", 0, 2).await;
+    assert_eq!(bodies(&client.pop(PopHeader { poll_time: 9000, ..pop_of(2) }).await), ["own"]);
+    f.wait_for_records("%DLQ%G", 0, 1).await;
+    other.stop().await;
+    f.stop().await;
+}
