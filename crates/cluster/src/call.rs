@@ -532,6 +532,9 @@ pub struct MemberReport {
     pub view: Broker,
     /// The reason why the member is not ready.
     pub waits: Option<String>,
+    /// True until the broker group has caught up with the cluster after a start or an outage.
+    #[serde(default)]
+    pub is_away: bool,
     pub corrupt_parts: u64,
     pub disk: Option<Disk>,
     /// The reason why sends are rejected.

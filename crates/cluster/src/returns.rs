@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::brokers::Brokers;
+use crate::call::{Call, MemberReport};
 use crate::member::Member;
 use crate::other_consumers::OtherConsumers;
 use crate::reconciler::Reconcilers;
@@ -18,6 +19,8 @@ const AWAY_INTERVAL: Duration = Duration::from_millis(100);
 const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(4);
 /// After this time, a returning broker group serves clients even if it is still applying changes.
 const RETURN_TIME_MAX: Duration = Duration::from_secs(30);
+/// A follower waits this long for its leader's report, because the other broker groups of its node wait meanwhile.
+const REPORT_PATIENCE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Watched {
@@ -62,7 +65,7 @@ impl Watched {
         let replica = member.replica();
         let own_term = replica.leader_term().ok();
         self.term.take_if(|term| Some(term.number) != own_term);
-        let Some(number) = own_term else { return self.follow(&member) };
+        let Some(number) = own_term else { return self.follow(&member).await };
         self.leaderless_since = None;
         let now = Instant::now();
         let new = || Term { number, began: now, next_round: now, consumers: OtherConsumers::new(&member) };
@@ -84,13 +87,23 @@ impl Watched {
         }
     }
 
-    fn follow(&mut self, member: &Member) {
+    /// A follower stays away for as long as its leader does, so that it finishes the return if it is elected.
+    async fn follow(&mut self, member: &Member) {
         let replica = member.replica();
-        if replica.other_leader().is_some() && member.is_serving() {
+        if let Some(leader) = replica.other_leader().filter(|_| member.is_serving()) {
             self.leaderless_since = None;
-            replica.set_away(false);
+            if replica.away_since().is_some()
+                && report_of(member, leader).await.is_some_and(|report| !report.is_away)
+            {
+                replica.set_away(false);
+            }
         } else if self.leaderless_since.get_or_insert_with(Instant::now).elapsed() >= LEADERLESS_TIME_MAX {
             replica.set_away(true);
         }
     }
+}
+
+async fn report_of(member: &Member, node: u64) -> Option<MemberReport> {
+    let answer = timeout(REPORT_PATIENCE, member.ask(node, Call::Report.to_command())).await.ok()?.ok()?;
+    serde_json::from_value(answer.result.ok()?).ok()
 }

@@ -289,6 +289,44 @@ fn returning_broker_group_knows_its_lanes_before_it_takes_a_message() {
 }
 
 #[test]
+fn next_leader_finishes_the_return_of_a_broker_group() {
+    const NODES: [u64; 3] = [4, 5, 6];
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&NODES);
+    for command in
+        ["cluster add-broker broker-b --yes", "topic create Sales --queues 1", "group create ledger"]
+    {
+        cluster.succeed(1, command);
+    }
+    NODES.into_iter().for_each(|node| cluster.kill(node));
+    // These changes keep the first leader busy.
+    for number in 0..60 {
+        cluster.run(1, &format!("group create earlier-{number}"));
+    }
+    cluster.run(1, "group create test --lane-of ledger --lane-rule TAGS='test'");
+    let join = format!("--join-cluster {}", cluster.address(1, PortKind::Admin));
+    NODES.into_iter().for_each(|node| cluster.spawn(node, &join));
+    let is_catching_up = |node: &u64| {
+        fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap().contains("earlier-")
+    };
+    wait_until("the return", || NODES.iter().any(is_catching_up));
+    let leader = NODES.into_iter().find(is_catching_up).unwrap();
+    cluster.kill(leader);
+    let survivor = NODES.into_iter().find(|node| *node != leader).unwrap();
+    let address = cluster.client_address(survivor, 10_921);
+    wait_until("the port", || TcpStream::connect(address).is_ok());
+    let mut client = Client::connect(address);
+    for group in ["test", "ledger"] {
+        client.send(group);
+    }
+    for group in ["test", "ledger"] {
+        client.join(group, "c", "CLUSTERING");
+        assert_eq!(BTreeSet::from_iter(client.read(group, 0)), [group.to_owned()].into());
+    }
+}
+
+#[test]
 fn missed_deletion_judges_a_delayed_message_by_the_time_of_its_send() {
     let mut cluster = with_two_groups();
     cluster.succeed(1, "message send Sales reminder --queue broker-b/0 --delay 2s");

@@ -61,6 +61,7 @@ impl LocalMember {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             view,
             waits: status.stopped.or(status.pending_reason).or(obstacle.map(str::to_owned)),
+            is_away: self.broker().replica().away_since().is_some(),
             corrupt_parts: status.corrupt_frames.len() as u64,
             disk: status.disk.map(|disk| Disk {
                 total_bytes: disk.total_bytes,
