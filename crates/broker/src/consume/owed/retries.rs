@@ -228,8 +228,9 @@ impl Retries {
         }
         if is_dead_letter_queue(named) {
             // A tool can send a consumer group the dead letters of a topic that this group does not read.
-            let first = retry.property(names::RETRY_TOPIC);
-            let instead = first.filter(|first| self.reads(group, first) && !self.reads(group, named));
+            let is_unread = retry.property(names::READ_FROM).is_none();
+            let first = retry.property(names::RETRY_TOPIC).filter(|_| !self.reads(group, named));
+            let instead = first.filter(|first| is_unread || self.reads(group, first));
             return Some(instead.unwrap_or(named).to_owned());
         }
         let mut topics = offsets.of_group(group).into_iter().map(|commit| commit.topic);

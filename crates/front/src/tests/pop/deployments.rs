@@ -929,3 +929,16 @@ async fn retry_of_dead_letters_on_another_broker_group_is_not_popped_with_its_fi
     other.stop().await;
     f.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_dead_letter_waits_for_a_consumer_of_its_first_topic_while_another_topic_is_popped() {
+    let (f, mut client) = start_with(&["a"]).await;
+    let mut give_up = super::retries::send_back(&f, 0, "-1");
+    give_up.ext.set("group", "other");
+    client.call_ok(give_up).await;
+    client.call_ok(send("Later", "b")).await;
+    client.pop(pop_of(1)).await;
+    store_retry(&mut client, "RETRY_TOPIC=Later;__DEAD_IN=%DLQ%other;", "again").await;
+    f.wait_for_records("%RETRY%G_Later", 0, 1).await;
+    f.stop().await;
+}
