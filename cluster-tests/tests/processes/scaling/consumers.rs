@@ -1,12 +1,13 @@
 //! Consumers that one broker group knows, and another one has missed.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raftmq_cluster_tests::attack::receive_reply;
 use raftmq_message::RecordIter;
 use raftmq_remoting::Command as Frame;
 use raftmq_remoting::encode::encode_command;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
 
@@ -288,33 +289,43 @@ fn returning_broker_group_knows_its_lanes_before_it_takes_a_message() {
     }
 }
 
-#[test]
-fn next_leader_finishes_the_return_of_a_broker_group() {
-    const NODES: [u64; 3] = [4, 5, 6];
-    let mut cluster = Cluster::new();
+const JOINERS: [u64; 3] = [4, 5, 6];
+
+/// Starts the three members of broker-b again, after they have missed the creation of the lane "test". Returns the first one that
+/// logs `text`.
+fn return_until(cluster: &mut Cluster, text: &str) -> u64 {
     cluster.start(&FOUNDERS);
-    cluster.start(&NODES);
+    cluster.start(&JOINERS);
     for command in
         ["cluster add-broker broker-b --yes", "topic create Sales --queues 1", "group create ledger"]
     {
         cluster.succeed(1, command);
     }
-    NODES.into_iter().for_each(|node| cluster.kill(node));
+    JOINERS.into_iter().for_each(|node| cluster.kill(node));
     // These changes keep the first leader busy.
     for number in 0..60 {
         cluster.run(1, &format!("group create earlier-{number}"));
     }
     cluster.run(1, "group create test --lane-of ledger --lane-rule TAGS='test'");
     let join = format!("--join-cluster {}", cluster.address(1, PortKind::Admin));
-    NODES.into_iter().for_each(|node| cluster.spawn(node, &join));
-    let is_catching_up = |node: &u64| {
-        fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap().contains("earlier-")
-    };
-    wait_until("the return", || NODES.iter().any(is_catching_up));
-    let leader = NODES.into_iter().find(is_catching_up).unwrap();
-    cluster.kill(leader);
-    let survivor = NODES.into_iter().find(|node| *node != leader).unwrap();
-    let address = cluster.client_address(survivor, 10_921);
+    let logs = JOINERS.map(|node| (node, cluster.folder.path(&format!("n{node}.log"))));
+    for (node, log) in &logs {
+        fs::remove_file(log).unwrap();
+        cluster.spawn(*node, &join);
+    }
+    let began = Instant::now();
+    loop {
+        if let Some((node, _)) = logs.iter().find(|(_, log)| fs::read_to_string(log).unwrap().contains(text))
+        {
+            return *node;
+        }
+        assert!(began.elapsed() < TIMEOUT, "no node has logged {text}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+fn check_missed_lane(cluster: &Cluster, node: u64) {
+    let address = cluster.client_address(node, 10_921);
     wait_until("the port", || TcpStream::connect(address).is_ok());
     let mut client = Client::connect(address);
     for group in ["test", "ledger"] {
@@ -324,6 +335,32 @@ fn next_leader_finishes_the_return_of_a_broker_group() {
         client.join(group, "c", "CLUSTERING");
         assert_eq!(BTreeSet::from_iter(client.read(group, 0)), [group.to_owned()].into());
     }
+}
+
+#[test]
+fn next_leader_finishes_the_return_of_a_broker_group() {
+    let mut cluster = Cluster::new();
+    let leader = return_until(&mut cluster, "earlier-");
+    cluster.kill(leader);
+    check_missed_lane(&cluster, JOINERS.into_iter().find(|node| *node != leader).unwrap());
+}
+
+#[test]
+fn slow_followers_do_not_end_the_return_of_a_broker_group() {
+    let mut cluster = Cluster::new();
+    let leader = return_until(&mut cluster, "serves as leader");
+    let followers = JOINERS.iter().filter(|node| **node != leader);
+    let pids: Vec<_> = followers.map(|node| Pid::from_child(&cluster.processes[node])).collect();
+    let signal = |signal| pids.iter().for_each(|pid| kill_process(*pid, signal).unwrap());
+    signal(Signal::STOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // This outlasts the leader's patience with other broker groups.
+            std::thread::sleep(Duration::from_millis(1800));
+            signal(Signal::CONT);
+        });
+        check_missed_lane(&cluster, leader);
+    });
 }
 
 #[test]

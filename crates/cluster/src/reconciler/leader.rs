@@ -48,13 +48,15 @@ struct Memory {
     turn: AsyncMutex<Applier>,
     peers: Mutex<BTreeMap<String, Peer>>,
     searched_at: Mutex<Option<Instant>>,
+    /// The time at which the last return has begun to ask the others.
+    asked_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
 struct Peer {
     merged: Cursor,
-    /// True while further pages are to come.
-    has_more: bool,
+    /// The time of the last answer, while the peer is known to have records that are not stored here yet.
+    found_ahead_at: Option<Instant>,
     /// `None` until all records of the peer's leader have been merged once.
     applied_version: Option<u64>,
     /// The time at which that has last happened.
@@ -120,9 +122,13 @@ impl Reconciler<'_> {
     }
 
     /// Fetches what a broker group has missed before it returned at `returned_at`. Returns true once its consumer groups and
-    /// deletions are up to date, as far as the others have answered.
+    /// deletions are up to date, as far as the others have answered. Slow commits of its own do not count as their silence.
     pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
         let Self { brokers, member, memory } = self;
+        let recorder = member.recorder();
+        if recorder.enter(recorder.next_version()).await.is_err() {
+            return false;
+        }
         let hear_all = async {
             let peers = Peers::find(brokers).await;
             let is_heard = |name: &String| {
@@ -132,9 +138,10 @@ impl Reconciler<'_> {
             self.merge_all(&peers, false).await.is_ok()
                 && member.records(|set| peers.expected(set)).iter().all(is_heard)
         };
-        let deadline = returned_at + RETURN_PATIENCE;
+        memory.asked_at.lock().take_if(|at| *at < returned_at);
+        let deadline = *memory.asked_at.lock().get_or_insert_with(Instant::now) + RETURN_PATIENCE;
         let has_merged = Instant::now() >= deadline || timeout_at(deadline, hear_all).await != Ok(false);
-        if memory.peers.lock().values().any(|peer| peer.has_more) {
+        if memory.peers.lock().values().any(|peer| peer.found_ahead_at >= Some(returned_at)) {
             return false;
         }
         let is_behind = member.state().records.read(|stored| {
@@ -172,9 +179,11 @@ impl Reconciler<'_> {
             };
             let pages = peers.fetch(name, query).await;
             let Some(page) = pages.into_iter().max_by_key(|page| page.next.number) else {
-                self.memory.peers.lock().entry(name.to_owned()).or_default().has_more = false;
+                self.memory.peers.lock().entry(name.to_owned()).or_default().found_ahead_at = None;
                 return;
             };
+            self.memory.peers.lock().entry(name.to_owned()).or_default().found_ahead_at =
+                Some(Instant::now());
             let recorder = self.member.recorder();
             let missed = self.member.restored_ms().map(|restored_ms| {
                 recorder.read(|set| {
@@ -187,8 +196,8 @@ impl Reconciler<'_> {
             let mut known = self.memory.peers.lock();
             let peer = known.entry(name.to_owned()).or_default();
             peer.merged = page.next;
-            peer.has_more = page.has_more;
             if !page.has_more {
+                peer.found_ahead_at = None;
                 peer.heard_at = page.is_of_leader.then(Instant::now).or(peer.heard_at);
                 peer.applied_version =
                     page.is_of_leader.then_some(page.applied_version).or(peer.applied_version);
