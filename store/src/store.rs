@@ -86,7 +86,7 @@ pub struct Store {
     log: Arc<CommitLog>,
     snapshots: Arc<SegmentSnapshots>,
     flusher: Arc<Flusher>,
-    reput: Arc<Reput>,
+    pub(crate) reput: Arc<Reput>,
     checkpoints: Arc<CheckpointScheduler>,
     disk_space: Arc<DiskSpace>,
     preallocator: Arc<StepHandle>,

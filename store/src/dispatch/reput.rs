@@ -55,6 +55,8 @@ pub(crate) struct Reput {
     properties: PropertyNames,
     /// Everything below this physical offset is dispatched and readable.
     dispatched: AtomicU64,
+    /// No view shows a message beyond this physical offset. It is ahead of `dispatched` while the views publish a batch.
+    revealed: AtomicU64,
     /// The id, position, checksum and store time of the last dispatched entry.
     end: Mutex<LogEnd>,
     target: Mutex<ReputState>,
@@ -90,6 +92,7 @@ impl Reput {
             views,
             properties,
             dispatched: AtomicU64::new(dispatched),
+            revealed: AtomicU64::new(dispatched),
             end: Mutex::new(end),
             target: Mutex::new(ReputState { committed: dispatched, ..ReputState::default() }),
             worker: StepHandle::default(),
@@ -112,6 +115,11 @@ impl Reput {
     /// Returns the physical offset below which everything is dispatched and readable.
     pub(crate) fn dispatched(&self) -> u64 {
         self.dispatched.load(Ordering::Acquire)
+    }
+
+    /// Returns the physical offset below which lies every message that a reader can have found in a view.
+    pub(crate) fn revealed(&self) -> u64 {
+        self.revealed.load(Ordering::Acquire)
     }
 
     /// Sets the end of the committed part of the log.
@@ -303,6 +311,7 @@ impl Reput {
     /// Makes the messages up to `end` readable in all views, and notifies the waiting callbacks and readers.
     fn publish(&self, end: LogEnd) -> Result<(), StoreError> {
         let position = end.tail.end;
+        self.revealed.store(position, Ordering::Release);
         self.views.iter().try_for_each(|view| view.publish())?;
         let mut target = self.target.lock();
         *self.end.lock() = end;

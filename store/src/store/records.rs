@@ -103,8 +103,7 @@ impl Store {
     /// Returns the dispatched bytes at a physical offset if they look like a record of a queue. A part of a
     /// message's body can look like one too, which only [`record_at`](Self::record_at) rules out.
     pub(crate) fn unproven_record_at(&self, physical_offset: u64) -> Option<LogSlice> {
-        let dispatched = self.dispatched_physical_offset();
-        let readable = dispatched.checked_sub(physical_offset)?;
+        let readable = self.reput.revealed().checked_sub(physical_offset)?;
         let segment = self.log.segments.segment_at(physical_offset).ok()?;
         // Bytes are loaded first, because an unreadable sector under a memory map would end the process.
         self.log.load_pages(physical_offset..physical_offset + FIRST_READ_BYTES).ok()?;

@@ -61,7 +61,7 @@ impl Store {
     /// # Errors
     /// The log is corrupt there; it is repaired in the background.
     pub fn indexed_record(&self, physical_offset: u64) -> Result<Option<LogSlice>, StoreError> {
-        let readable = self.min_physical_offset()..self.dispatched_physical_offset();
+        let readable = self.min_physical_offset()..self.reput.revealed();
         if readable.contains(&physical_offset)
             && let Ok(segment) = self.log().segments.segment_at(physical_offset)
         {

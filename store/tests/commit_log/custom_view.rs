@@ -5,7 +5,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 
 use parking_lot::Mutex;
 use raftmq_store::{CommittedRecord, Store, StoreError, View, ViewCounters};
@@ -34,6 +34,8 @@ struct State {
     published: usize,
     /// The number of keys that readers were notified of.
     announced: usize,
+    /// The next publication waits for this barrier twice, so that a test can act in the middle of it.
+    pause: Option<Arc<Barrier>>,
 }
 
 impl KeyList {
@@ -71,6 +73,10 @@ impl View for KeyList {
     fn publish(&self) -> Result<(), StoreError> {
         let mut state = self.state.lock();
         state.published = state.keys.len();
+        if let Some(pause) = state.pause.take() {
+            pause.wait();
+            pause.wait();
+        }
         Ok(())
     }
 
@@ -99,7 +105,7 @@ impl View for KeyList {
         let keys = pairs.map(|(offset, key)| (offset.parse::<u64>().unwrap(), key.to_owned()));
         let keys: Vec<_> = keys.filter(|(offset, _)| *offset < physical_limit).collect();
         let count = keys.len();
-        *self.state.lock() = State { keys, published: count, announced: count };
+        *self.state.lock() = State { keys, published: count, announced: count, pause: None };
         Ok(())
     }
 
@@ -172,6 +178,22 @@ fn custom_view_is_filled_recovered_and_rebuilt() {
     assert!(keys.keys().is_empty() && store.dispatched_physical_offset() == 0);
     commit_and_dispatch_all(&store);
     assert_complete(&store, &keys, 15);
+}
+
+#[test]
+fn message_is_found_by_its_physical_offset_as_soon_as_its_queue_has_it() {
+    let dir = temp_dir();
+    let (store, keys) = open_with_keys(dir.path());
+    let pause = Arc::new(Barrier::new(2));
+    keys.state.lock().pause = Some(pause.clone());
+    append_message(&store, id(1, 0));
+    store.commit(store.log().end());
+    pause.wait();
+    let position = store.queue("topic", 0).and_then(|queue| queue.get(0)).map(|unit| unit.physical_offset);
+    let found =
+        position.map(|at| [store.record_at(at).is_some(), matches!(store.indexed_record(at), Ok(Some(_)))]);
+    pause.wait();
+    assert_eq!(found, Some([true, true]));
 }
 
 /// Creates a closed store with ten messages and no [`KeyList`] view.
