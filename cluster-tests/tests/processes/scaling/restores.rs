@@ -295,34 +295,72 @@ fn backlog_of_a_deleted_canary_goes_to_the_base_group_and_not_to_a_test_lane_wit
     );
 }
 
-#[test]
-fn separately_founded_broker_group_gets_the_lanes_from_before_its_time() {
+/// Returns a cluster in which "ledger" has the isolated lane "trial".
+fn with_isolated_lane() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
     cluster.succeed(1, "group create ledger");
     cluster
         .succeed(1, "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true");
-    let [raft, name_servers] = [cluster.address(4, PortKind::Raft).to_string(), cluster.name_servers()];
+    cluster
+}
+
+/// Founds broker-x on node 4, which finds the others only if it registers with their name servers.
+fn found_separately(cluster: &mut Cluster, name_servers: &str) {
+    let raft = cluster.address(4, PortKind::Raft);
     cluster.spawn(
         4,
         &format!(
             "--found --broker-name broker-x --peers 4={raft} --namesrv {name_servers} --segment-size 1MiB"
         ),
     );
-    wait_until("the lane", || {
-        cluster.json(1, "group show trial")["brokers"] == json!(["broker-a", "broker-x"])
-    });
-    for command in [
-        "topic create Sales --queues 1 --broker broker-x",
-        "send Sales fake --property env=1",
-        "send Sales real",
-    ] {
+}
+
+fn check_lane_in_sales(cluster: &Cluster) {
+    for command in ["send Sales fake --property env=1", "send Sales real"] {
         cluster.succeed(1, command);
     }
     for (group, own, other) in [("ledger", "real", "fake"), ("trial", "fake", "real")] {
         let received = cluster.succeed(1, &format!("receive Sales --group {group}"));
         assert!(received.contains(own) && !received.contains(other), "{group}: {received}");
     }
+}
+
+#[test]
+fn separately_founded_broker_group_gets_the_lanes_from_before_its_time() {
+    let mut cluster = with_isolated_lane();
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the lane", || {
+        cluster.json(1, "group show trial")["brokers"] == json!(["broker-a", "broker-x"])
+    });
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-x");
+    check_lane_in_sales(&cluster);
+}
+
+#[test]
+fn consumer_group_that_has_read_on_a_separately_founded_broker_group_becomes_the_lane_of_its_name() {
+    let mut cluster = with_isolated_lane();
+    cluster.succeed(1, "group create unrelated --lane-of ledger --lane-rule env<0");
+    let own = cluster.address(4, PortKind::NameServer).to_string();
+    found_separately(&mut cluster, &own);
+    cluster.wait_until_ready(4);
+    for (group, topic) in [("ledger", "Sales"), ("trial", "Sales"), ("unrelated", "Stock")] {
+        cluster.succeed(4, &format!("send {topic} early"));
+        assert!(cluster.succeed(4, &format!("receive {topic} --group {group}")).contains("early"));
+    }
+    cluster.succeed(4, "send Stock owed");
+    stop(cluster.processes.remove(&4).unwrap());
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the warning", || {
+        let log = fs::read_to_string(cluster.folder.path("n4.log")).unwrap();
+        log.lines().any(|line| line.contains("setting-differs") && line.contains("unrelated"))
+    });
+    wait_until("the route", || cluster.run(1, "topic show Sales").0 == 0);
+    check_lane_in_sales(&cluster);
+    // The base group does not read this topic, so the lane would have hidden its messages.
+    assert!(cluster.succeed(1, "receive Stock --group unrelated").contains("owed"));
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl ConsumerGroupRegistry {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
             Definition::Group(ref group) if let Some(lane) = group.lane() => {
-                if may_become_lane(state, &group.name) && !state.groups.is_lane(lane.base) {
+                if may_become_lane(state, &group.name, lane.base) && !state.groups.is_lane(lane.base) {
                     return self.put_group(group.clone()).await;
                 }
                 if state.groups.base_of(&group.name) != lane.base {
@@ -105,11 +105,13 @@ impl ConsumerGroupRegistry {
     }
 }
 
-/// Returns true if a consumer group is missing, or if early consumers of a lane may have created it and it has read no topic yet.
-fn may_become_lane(state: &State, name: &str) -> bool {
+/// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. Its unread messages go to `base`
+/// then, so that has to read all its topics.
+fn may_become_lane(state: &State, name: &str, base: &str) -> bool {
+    let is_covered = |topic: &str| is_retry_queue(topic) || state.is_reader(base, topic);
     state.groups.get(name).is_none_or(|known| {
         *known == SubscriptionGroup::new(name)
             && state.lanes.lane_set_of(name).is_none()
-            && state.offsets.of_group(name).iter().all(|commit| is_retry_queue(&commit.topic))
+            && state.offsets.of_group(name).iter().all(|commit| is_covered(&commit.topic))
     })
 }

@@ -333,6 +333,12 @@ impl State {
         }
     }
 
+    /// Returns true if a consumer group has begun a topic here, or is awaited in it.
+    pub(crate) fn is_reader(&self, group: &str, topic: &str) -> bool {
+        self.offsets.has_begun(group, topic)
+            || self.awaited_readers.since(ReaderKey { group, topic, broadcaster: None }).is_some()
+    }
+
     /// Returns the name under which a [`Handover`] records its progress in a topic. The offsets of a topic begin again after its
     /// deletion, so the progress of an earlier, cancelled handover must not apply to it.
     pub fn handover_name(&self, topic: &str) -> String {
