@@ -144,6 +144,12 @@ pub enum Call {
     },
     #[serde(rename = "ConfirmCargo")]
     ConfirmHandoverBatch(HandoverCommand),
+    /// Stores retries of a consumer group that were on a broker group without their topic. The records are in Base64.
+    TakeStrays {
+        group: String,
+        topic: String,
+        records: Vec<String>,
+    },
     /// Adds the definitions that a new broker group lacks.
     Inherit(Vec<Definition>),
     ChangeKv {
@@ -175,6 +181,7 @@ impl Call {
             | Self::AdvanceBarriers { .. }
             | Self::TrimTopic(_) => Some("ReshapeTopics"),
             Self::BeginHandover(_) | Self::Adopt { .. } | Self::ConfirmHandoverBatch(_) => Some("HandOver"),
+            Self::TakeStrays { .. } => Some("TakeRetries"),
             Self::Inherit(_) => Some("Inherit"),
             Self::ChangeKv { .. } => Some("ChangeKv"),
             _ => None,

@@ -21,6 +21,7 @@ use crate::reconciler::{Reconcilers, end_idle_lanes};
 use crate::records::roster;
 use crate::returns::watch_returns;
 use crate::scaling::{FirstGroup, Follower, control, lift_barriers};
+use crate::strays::send_strays;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,6 +52,7 @@ impl Cluster {
             Box::pin(repeat_missed_changes(brokers)),
             Box::pin(lift_barriers(brokers)),
             Box::pin(share_rate_limits(brokers)),
+            Box::pin(send_strays(brokers)),
         );
     }
 

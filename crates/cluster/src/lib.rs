@@ -11,6 +11,7 @@
 //! | [`logins`] | decides who may log in while a member's users may be outdated |
 //! | `rate_limits` | the shares of rate limits |
 //! | `other_consumers` | the readers and drains on the other broker groups |
+//! | `strays` | sends retries to a broker group that has their topic |
 //! | `returns` | holds the clients of a broker group that was away, until it has caught up |
 //! | [`level9`] | the journal, which serves a cluster until its upgrade from 0.4.0 is finished |
 //! | `cluster` | the tasks and the entrances of all these |
@@ -32,6 +33,7 @@ mod reconciler;
 pub mod records;
 mod returns;
 mod scaling;
+mod strays;
 
 pub use cluster::Cluster;
 pub use member::{Member, MemberPort, Members, Outcome};

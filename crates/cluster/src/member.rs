@@ -9,6 +9,7 @@ use raftmq_access::AclKey;
 use raftmq_api::{Problem, Request};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
+use raftmq_broker::consume::owed::Retries;
 use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
@@ -39,6 +40,7 @@ pub trait MemberPort: Send + Sync {
     fn pace(&self) -> &Pace;
     fn unused_lanes(&self) -> &UnusedLanes;
     fn drains(&self) -> &DrainBoard;
+    fn retries(&self) -> &Arc<Retries>;
     fn key(&self) -> Option<&AclKey>;
     /// The name and the value are in RocketMQ's notation.
     fn setting(&self, name: &str) -> Option<String>;

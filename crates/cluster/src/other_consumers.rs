@@ -1,12 +1,12 @@
 //! [`OtherConsumers`]: a leader asks the other broker groups about their consumers every second. It so learns who has begun a
-//! topic without it, and whether a drained consumer still works elsewhere.
+//! topic without it, who pops one, and whether a drained consumer still works elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftmq_broker::metadata::DrainProgress;
-use raftmq_broker::{ConsumerReport, OtherReaders, ReaderList};
+use raftmq_broker::{ConsumerReport, OtherReaders, PoppedTopics, ReaderList};
 use raftmq_world::hash::hash_of;
 use tokio::time::{Instant, timeout_at};
 
@@ -24,6 +24,7 @@ const PAUSES_PER_REVIEW: u32 = 10;
 struct Peer {
     readers: OtherReaders,
     drains: Vec<DrainProgress>,
+    popped: PoppedTopics,
 }
 
 /// A leader's memory during one term.
@@ -55,6 +56,7 @@ impl OtherConsumers {
         let since = std::mem::replace(&mut self.log_end, leader.replica().store().max_physical_offset());
         self.await_former_readers(leader).await;
         if !leader.knows_others() {
+            leader.retries().set_popped_elsewhere(Vec::new());
             if leader.state().awaited_readers.count() > 0 {
                 self.peers.clear();
                 self.store_readers(leader).await;
@@ -72,11 +74,20 @@ impl OtherConsumers {
                 since: leader.state().awaited_readers.silent_since(&name).unwrap_or(since),
                 is_complete: false,
             };
-            self.peers.entry(name).or_insert(Peer { readers, drains: Vec::new() });
+            self.peers.entry(name).or_insert(Peer {
+                readers,
+                drains: Vec::new(),
+                popped: PoppedTopics::new(),
+            });
         }
         join_all(self.peers.values_mut().map(|peer| peer.refresh(&peers))).await;
         leader.drains().set_others(self.peers.values().flat_map(|peer| peer.drains.clone()).collect());
-        if self.store_readers(leader).await {
+        let is_stored = self.store_readers(leader).await;
+        // A pop retry becomes a dead letter if nobody is known to have its topic.
+        let knows_topics = is_stored && self.peers.values().all(|peer| peer.readers.is_complete);
+        let popped = self.peers.values_mut().map(|peer| std::mem::take(&mut peer.popped));
+        leader.retries().set_popped_elsewhere(popped.filter(|_| knows_topics).collect());
+        if is_stored {
             for peer in self.peers.values_mut().filter(|peer| peer.readers.is_complete) {
                 peer.readers.since = self.log_end;
             }
@@ -139,6 +150,7 @@ impl Peer {
             *is_complete = !has_more && !report.is_outdated;
             list.merge(report.readers);
             self.drains = report.drains;
+            self.popped = report.popped;
         }
     }
 }

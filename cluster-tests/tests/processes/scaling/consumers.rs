@@ -86,6 +86,22 @@ impl Client {
         assert_eq!(self.call(request::UPDATE_CONSUMER_OFFSET, &fields, "").code, 0);
     }
 
+    /// Returns the bodies. They stay in flight for an hour.
+    fn pop(&mut self, group: &str, topic: &str) -> Vec<String> {
+        let fields = format!(
+            "consumerGroup={group} topic={topic} queueId=-1 maxMsgNums=32 invisibleTime=3600000 pollTime=0 initMode=0 expType=TAG exp=*"
+        );
+        bodies(&self.call(request::POP_MESSAGE, &fields, ""))
+    }
+
+    /// Stores a retry as a client does whose send-back has failed.
+    fn store_retry(&mut self, group: &str, topic: &str, failures: u32, body: &str) {
+        let fields = format!(
+            "a=shop b=%RETRY%{group} c=TBW102 d=1 e=0 f=0 g=1000 h=0 i=RETRY_TOPIC\u{1}{topic} j={failures}"
+        );
+        wait_until("the send", || self.call(request::SEND_MESSAGE_V2, &fields, body).code == 0);
+    }
+
     /// `more` adds or replaces fields.
     fn pull(&mut self, group: &str, offset: i64, more: &str) -> Frame {
         let fields = format!(
@@ -417,9 +433,7 @@ fn deferred_retries_can_be_given_up_on_a_broker_group_without_their_topic() {
     let mut old = join("old", &["%RETRY%ledger", "Sales"]);
     let new = join("new", &["%RETRY%ledger", "Sales", "Solo", "Deleted"]);
     for origin in ["Solo", "Deleted"] {
-        let retry =
-            format!("a=shop b=%RETRY%ledger c=TBW102 d=1 e=0 f=0 g=1000 h=0 i=RETRY_TOPIC\u{1}{origin}");
-        wait_until("the send", || old.call(request::SEND_MESSAGE_V2, &retry, "failed").code == 0);
+        old.store_retry("ledger", origin, 0, "failed");
     }
     let deferred = || cluster.json(1, "group show ledger")["deferred"].clone();
     wait_until("the pull", || {
@@ -436,6 +450,52 @@ fn deferred_retries_can_be_given_up_on_a_broker_group_without_their_topic() {
     assert_ne!(cluster.run(1, "group discard-deferred ledger --topic Misspelt --yes").0, 0);
     cluster.succeed(1, "group discard-deferred ledger --topic Deleted --yes");
     assert_eq!(deferred(), 0);
+}
+
+#[test]
+fn retries_on_a_broker_group_without_their_topic_reach_consumers_that_pop() {
+    let cluster = with_two_groups();
+    for command in [
+        "topic create Solo --queues 1 --broker broker-a",
+        "group create busy",
+        "group create base",
+        "offset reset base Solo --to first --yes",
+        "group create canary --lane-of base --lane-rule 50%",
+    ] {
+        cluster.succeed(1, command);
+    }
+    let [mut on_a, mut on_b] = [Client::of_a(&cluster), Client::of_b(&cluster)];
+    // Only "busy" also pops on the broker group that has the retries.
+    for group in ["ledger", "busy", "canary"] {
+        on_b.store_retry(group, "Solo", 99, "dead");
+        on_b.store_retry(group, "Solo", 1, "failed");
+        for body in ["failed", "dead"] {
+            let mut received = Vec::new();
+            wait_until(&format!("{body} in {group}"), || {
+                received = on_a.pop(group, "Solo");
+                if group == "busy" && body == "dead" {
+                    assert!(on_b.pop(group, "Sales").is_empty());
+                }
+                !received.is_empty()
+            });
+            assert_eq!(received, [body], "{group}");
+            if body == "failed" {
+                cluster.succeed(1, &format!("dlq resend {group} --all --yes"));
+            }
+        }
+    }
+    wait_until("a lag of only the messages in flight", || cluster.json(1, "group show ledger")["lag"] == 2);
+}
+
+#[test]
+fn retry_that_an_ended_lane_has_on_a_broker_group_without_its_topic_reaches_a_base_group_that_pops() {
+    let cluster = with_two_groups();
+    cluster.succeed(1, "topic create Solo --queues 1 --broker broker-a");
+    cluster.succeed(1, "group create canary --lane-of ledger --lane-rule 50%");
+    Client::of_b(&cluster).store_retry("canary", "Solo", 1, "failed");
+    cluster.succeed(1, "group change canary --end-lane --yes");
+    let mut on_a = Client::of_a(&cluster);
+    wait_until("the retry", || on_a.pop("ledger", "Solo") == ["failed"]);
 }
 
 #[test]

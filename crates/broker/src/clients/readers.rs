@@ -1,6 +1,6 @@
 //! Remembers on the leader which topics each group pulls and pops, so that its retries can follow it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -42,6 +42,10 @@ pub(crate) struct GroupReads(HashMap<String, TopicReads>);
 impl GroupReads {
     pub(crate) fn has(&self, protocol: Protocol, topic: &str) -> bool {
         self.0.get(topic).is_some_and(|reads| reads.ends[protocol as usize].is_some())
+    }
+
+    pub(crate) fn popped_topics(&self) -> impl Iterator<Item = &String> {
+        self.0.iter().filter(|(_, reads)| reads.is_current(Protocol::Pop)).map(|(topic, _)| topic)
     }
 
     pub(crate) fn topics(&self) -> impl Iterator<Item = &str> {
@@ -91,6 +95,13 @@ impl Readers {
         let popped = groups.get(group).into_iter().flat_map(|reads| &reads.0);
         let popped = popped.filter(|(_, reads)| reads.is_current(Protocol::Pop));
         popped.filter_map(|(topic, reads)| Some((topic.clone(), reads.pop_filter.clone()?))).collect()
+    }
+
+    /// Returns the topics that each group pops now.
+    pub(crate) fn popped_topics(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let groups = self.0.lock();
+        let popping = groups.iter().filter(|(_, reads)| reads.popped_topics().next().is_some());
+        popping.map(|(group, reads)| (group.clone(), reads.popped_topics().cloned().collect())).collect()
     }
 
     /// Returns true if a group reads a topic with this protocol now.

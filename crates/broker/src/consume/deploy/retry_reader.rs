@@ -12,7 +12,7 @@ use crate::clients::Subscriptions;
 use crate::produce::send::origin_topic;
 use crate::queue::filter::Filter;
 use crate::queue::kind::QueueKind;
-use crate::state::{ReaderKey, State};
+use crate::state::State;
 
 /// A consumer that pulls the retries of its consumer group.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,9 +62,8 @@ impl RetryReader {
 
     /// A client whose send-back has failed stores the retry on any broker group. That may lack the topic, or have no offsets in it yet.
     fn is_topic_of(&self, state: &State, group: &str, topic: &str) -> bool {
-        state.offsets.has_begun(group, topic)
-            || self.variants.iter().any(|variant| variant.get(topic).is_some())
-            || state.awaited_readers.since(ReaderKey { group, topic, broadcaster: None }).is_some()
+        self.variants.iter().any(|variant| variant.get(topic).is_some())
+            || state.is_reader(group, topic)
             || self.topics_elsewhere.contains(topic)
     }
 

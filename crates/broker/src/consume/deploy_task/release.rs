@@ -31,6 +31,8 @@ pub(super) struct Takers {
     /// versions that pop in turns change nothing here.
     pops: BTreeMap<String, Option<Filter>>,
     topics_elsewhere: Arc<BTreeSet<String>>,
+    /// Those of `topics_elsewhere` that are popped now. Their retries go there, where the filters decide.
+    popped_elsewhere: BTreeSet<String>,
 }
 
 impl Takers {
@@ -45,7 +47,8 @@ impl Takers {
         let pops = parts.offsets.readers.pop_filters(group).into_iter();
         let pops = pops.filter(|(topic, _)| !parts.replica.is_light_queue(topic)).map(unregistered).collect();
         let topics_elsewhere = parts.delivery_control.topics_elsewhere.of_group(group);
-        Self { group: group.to_owned(), variants, pops, topics_elsewhere }
+        let popped_elsewhere = parts.delivery_control.topics_elsewhere.popped_by(group);
+        Self { group: group.to_owned(), variants, pops, topics_elsewhere, popped_elsewhere }
     }
 
     /// Returns false if there are no consumers, or if the log has a disagreement of which this leader knows only one side yet.
@@ -69,7 +72,7 @@ impl Takers {
 
     /// Returns the queue from which the consumers read the retries of a topic.
     fn retry_queue(&self, retries: &Retries, topic: &str) -> String {
-        match self.pops.contains_key(topic) {
+        match self.pops.contains_key(topic) || self.popped_elsewhere.contains(topic) {
             true => retries.queue_for(GroupTopic { group: &self.group, topic }),
             false => retry_topic(&self.group),
         }
@@ -87,6 +90,8 @@ impl Takers {
         let matches = |filter: &Filter| filter.matches_record(record, &mut 0);
         let is_taken = if self.pops.contains_key(origin) {
             self.filters_of(origin).all(matches)
+        } else if self.popped_elsewhere.contains(origin) {
+            true
         } else {
             let pulled = retry_topic(&self.group);
             let mut pullers =
@@ -224,7 +229,7 @@ impl Progress {
             parts.topics_of(recipient).iter().for_each(|topic| parts.pops.wake(&topic.name));
             *self = Self { takers: takers.clone(), rejected: BTreeMap::new() };
         }
-        if takers.is_empty() {
+        if takers.is_empty() && takers.popped_elsewhere.is_empty() {
             return Ok(false);
         }
         let deferred = &parts.replica.state().deferred;

@@ -12,6 +12,7 @@
 //! | `redelivery` | copies messages into the retry queue of any consumer group |
 //! | `inheritance` | gives one consumer group the retries of another |
 //! | `routing` | the leader's task that moves retries to where their group reads |
+//! | `strays` | gives away the retries of topics that only other broker groups have, and takes theirs |
 //! | `adoption` | finds the owners of retries that have no offset |
 //! | `ending` | ends retries with a skipped backlog, their group or their topic |
 
@@ -27,6 +28,7 @@ mod pass_reason;
 mod redelivery;
 mod retries;
 mod routing;
+mod strays;
 
 pub use backlog::Backlog;
 pub(crate) use backlog::{for_each_topic, is_reached, topics_of};
@@ -43,3 +45,4 @@ pub use pass_reason::PassReason;
 pub(crate) use pass_reason::pass_reason_of;
 pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, may_go_to_relative, origin_of};
 pub use retries::Retries;
+pub use strays::StrayBatch;

@@ -16,13 +16,13 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership, MessageEntry};
 use crate::limits::LEASE_END_BYTES_MAX;
 use crate::metadata::TopicRegistry;
-use crate::produce::send::{FailedDelivery, SendEncoder};
+use crate::produce::send::{FailedDelivery, MessageCopy, SendEncoder};
 use crate::queue::queues::read_all;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::retried_topic;
 use crate::queue::retry_queues::{GroupTopic, addressee, is_retry_queue, retry_queue_count};
 use crate::replica::Replica;
-use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL, ReaderKey};
+use crate::state::{PopCommand, PopQueue, Pops, RETRIES_FEATURE_LEVEL};
 
 /// One entry moves at most this many messages.
 const MOVED_PER_ENTRY_MAX: usize = 1024;
@@ -35,7 +35,7 @@ pub struct Retries {
     topics: Arc<TopicRegistry>,
     pub(super) offsets: Arc<PendingOffsets>,
     pub(crate) encoder: Arc<SendEncoder>,
-    topics_elsewhere: Arc<TopicsElsewhere>,
+    pub(super) topics_elsewhere: Arc<TopicsElsewhere>,
     threads: Arc<dyn Threads>,
     /// An entry takes no more copies once it has this many bytes.
     pub(crate) entry_bytes: usize,
@@ -57,6 +57,14 @@ pub(super) struct Copies {
     /// The offset after the last message that was looked at.
     pub(super) end: u64,
     queues: BTreeSet<(String, u32)>,
+}
+
+impl Copies {
+    pub(super) fn push(&mut self, copy: MessageCopy) {
+        self.entry.records.extend_from_slice(&copy.record);
+        self.entry.count += 1;
+        self.queues.insert((copy.topic, copy.queue_id));
+    }
 }
 
 impl Retries {
@@ -177,10 +185,15 @@ impl Retries {
     ) -> Result<Copies, Error> {
         let source = queue.clone();
         let copies = self.read(move |retries| retries.encode(&source, offsets, &destination)).await?;
-        for (topic, queue_id) in &copies.queues {
-            self.open(&queue.group, topic, *queue_id).await?;
-        }
+        self.open_queues(&queue.group, &copies).await?;
         Ok(copies)
+    }
+
+    pub(super) async fn open_queues(&self, group: &str, copies: &Copies) -> Result<(), Error> {
+        for (topic, queue_id) in &copies.queues {
+            self.open(group, topic, *queue_id).await?;
+        }
+        Ok(())
     }
 
     fn encode(&self, queue: &PopQueue, offsets: Range<u64>, to: &Destination) -> Result<Copies, Error> {
@@ -195,9 +208,7 @@ impl Retries {
                 if copies.entry.count > 0 && bytes > self.entry_bytes {
                     break;
                 }
-                copies.entry.records.extend_from_slice(&copy.record);
-                copies.entry.count += 1;
-                copies.queues.insert((copy.topic, copy.queue_id));
+                copies.push(copy);
             }
             copies.end = offset + 1;
         }
@@ -207,7 +218,9 @@ impl Retries {
     /// Returns the topic for the copy of a retry; `None` if it is dropped.
     fn target_of(&self, group: &str, record: &RecordView<'_>, to: &Destination) -> Option<String> {
         let state = self.replica.state();
-        let can_be_popped = |topic: &String| !is_retry_queue(topic) && state.topics.has(topic);
+        let exists =
+            |topic: &str| state.topics.has(topic) || self.topics_elsewhere.of_group(group).contains(topic);
+        let can_be_popped = |topic: &String| !is_retry_queue(topic) && exists(topic);
         match to {
             Destination::Pulled { except: Some(except) } if retried_topic(record) == Some(except) => None,
             Destination::Pulled { .. } => Some(retry_topic(group)),
@@ -221,29 +234,20 @@ impl Retries {
     /// Returns [`retried_topic`], unless the group reads a message's first topic instead of its dead letters, or the reverse. This is a
     /// guess, so it may decide where a retry goes, but not that it is given up.
     pub(super) fn likely_topic(&self, group: &str, retry: &RecordView<'_>) -> Option<String> {
-        let offsets = &self.replica.state().offsets;
+        let state = self.replica.state();
         let named = retried_topic(retry)?;
-        if GroupTopic::of_retry(retry).is_some() || offsets.has_begun(group, named) {
+        let is_read =
+            || state.is_reader(group, named) || self.topics_elsewhere.of_group(group).contains(named);
+        if GroupTopic::of_retry(retry).is_some() || is_read() {
             return Some(named.to_owned());
         }
         if is_dead_letter_queue(named) {
             // A tool can send a consumer group the dead letters of a topic that this group does not read.
-            let is_unread = retry.property(names::READ_FROM).is_none();
-            let first = retry.property(names::RETRY_TOPIC).filter(|_| !self.reads(group, named));
-            let instead = first.filter(|first| is_unread || self.reads(group, first));
-            return Some(instead.unwrap_or(named).to_owned());
+            return Some(retry.property(names::RETRY_TOPIC).unwrap_or(named).to_owned());
         }
-        let mut topics = offsets.of_group(group).into_iter().map(|commit| commit.topic);
+        let mut topics = state.offsets.of_group(group).into_iter().map(|commit| commit.topic);
         let dead_letters = topics.find(|topic| group_of_dlq_topic(topic).is_some_and(|owner| owner != group));
         Some(dead_letters.unwrap_or_else(|| named.to_owned()))
-    }
-
-    /// Returns true if a consumer group reads a topic on any broker group.
-    fn reads(&self, group: &str, topic: &str) -> bool {
-        let state = self.replica.state();
-        state.offsets.has_begun(group, topic)
-            || state.awaited_readers.since(ReaderKey { group, topic, broadcaster: None }).is_some()
-            || self.topics_elsewhere.of_group(group).contains(topic)
     }
 
     /// Returns the queues of a retry topic.

@@ -3,6 +3,7 @@
 //!
 //! *Invariant 12* of ARCHITECTURE.md: the copies and the cursor that passes their originals are one entry.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::retries::{Destination, Retries};
 use crate::clients::readers::{GroupReads, Protocol};
 use crate::counters::tasks::Task;
 use crate::error::Error;
-use crate::leader::{Entry, LeaderTask, Leadership, MessageEntry};
+use crate::leader::{CopyLock, Entry, LeaderTask, Leadership, MessageEntry};
 use crate::queue::retry_queues::GroupTopic;
 use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops};
 
@@ -43,14 +44,20 @@ impl Retries {
         let mut orphans = None;
         loop {
             let step = self.replica.tasks().begin(Task::Retries);
-            let readers = self.offsets.readers.present();
+            let mut readers = self.offsets.readers.present();
+            let popping_elsewhere = self.topics_elsewhere.popping_groups();
+            for group in &popping_elsewhere {
+                readers.entry(group.clone()).or_default();
+            }
             let mut has_more = false;
             if self.replica.group().feature_level() >= POP_FEATURE_LEVEL {
                 has_more = self.adopt(&step, leadership, &mut orphans).await;
                 for (group, reads) in &readers {
                     let fail = |error: Error| step.fail(format!("the consumer group {group}: {error}"));
                     self.reopen(group).await.unwrap_or_else(fail);
-                    for (queue, to) in self.misplaced(group, reads, began.elapsed() >= FIRST_PULL_WAIT) {
+                    let pops = reads.popped_topics().next().is_some() || popping_elsewhere.contains(group);
+                    let may_pop_all = pops && began.elapsed() >= FIRST_PULL_WAIT;
+                    for (queue, to) in self.misplaced(group, reads, may_pop_all) {
                         has_more |= self.move_next(leadership, queue, to).await.map_err(fail) == Ok(true);
                         step.advance();
                     }
@@ -75,8 +82,9 @@ impl Retries {
         if is_lost && state.groups.has(group) { self.open(group, &name, 0).await } else { Ok(()) }
     }
 
-    /// Returns a group's queues with retries that its consumers would not get there.
-    fn misplaced(&self, group: &str, reads: &GroupReads, knows_pulls: bool) -> Vec<(PopQueue, Destination)> {
+    /// Returns a group's queues with retries that its consumers would not get there. `may_pop_all` is true if the group pops on any
+    /// broker group, and consumers that pull would have come by now.
+    fn misplaced(&self, group: &str, reads: &GroupReads, may_pop_all: bool) -> Vec<(PopQueue, Destination)> {
         let pulled = retry_topic(group);
         let pulls_retries = reads.has(Protocol::Pull, &pulled);
         let mut moves = Vec::new();
@@ -96,7 +104,7 @@ impl Retries {
                 }
             }
         }
-        if knows_pulls && !pulls_retries && reads.topics().any(|topic| reads.has(Protocol::Pop, topic)) {
+        if may_pop_all && !pulls_retries {
             add(&pulled, Destination::Popped);
         }
         moves
@@ -117,21 +125,33 @@ impl Retries {
     ) -> Result<bool, Error> {
         self.load_unread(&queue).await?;
         let mut copy_lock = leadership.lock_copies().await;
-        let pops = &self.replica.state().pops;
         let unread = self.unread(&queue);
         if !self.needs_reader(&queue) {
             return Ok(false);
         }
         self.start(&copy_lock, &queue, unread.start).await?;
         let copies = self.copy(&queue, unread.clone(), to).await?;
+        let has_moved = self.pass(&mut copy_lock, queue, unread.start..copies.end, copies.entry).await?;
+        Ok(has_moved && copies.end < unread.end)
+    }
+
+    /// Stores `copies` in one entry with the cursor that passes `offsets`. Returns false if these are not the next unread ones any more.
+    pub(super) async fn pass(
+        &self,
+        copy_lock: &mut CopyLock<'_>,
+        queue: PopQueue,
+        offsets: Range<u64>,
+        copies: MessageEntry,
+    ) -> Result<bool, Error> {
         let lease_lock = copy_lock.lock_leases().await;
-        let Some(from) = pops.cursor(&queue).filter(|_| self.unread(&queue).start == unread.start) else {
+        let cursor = self.replica.state().pops.cursor(&queue);
+        let Some(from) = cursor.filter(|_| self.unread(&queue).start == offsets.start) else {
             return Ok(false);
         };
         // No consumer takes the leased messages from here again, so they have to become retries.
-        let passing = PopCommand::pass(queue, from..copies.end, false);
-        let entry = MessageEntry { change: Some(Change::new::<Pops>(&passing)?), ..copies.entry };
+        let passing = PopCommand::pass(queue, from..offsets.end, false);
+        let entry = MessageEntry { change: Some(Change::new::<Pops>(&passing)?), ..copies };
         lease_lock.write(Entry::Messages(entry)).await.stored()?;
-        Ok(copies.end < unread.end)
+        Ok(true)
     }
 }

@@ -190,8 +190,18 @@ impl SendEncoder {
                 "a message that needs a retry is dropped: {error}"
             );
         };
+        self.try_copy_failed(delivery, topic, record).inspect_err(log).ok()
+    }
+
+    /// Like [`Self::copy_failed`], for a caller that keeps the message if no entry can hold its copy.
+    pub(crate) fn try_copy_failed(
+        &self,
+        delivery: &FailedDelivery<'_>,
+        topic: String,
+        record: &RecordView<'_>,
+    ) -> Result<MessageCopy, Error> {
         let queue_id = delivery.priority_queue(&self.replica, &topic, record).unwrap_or(0);
-        delivery.copy(&self.settings, topic, queue_id, record).inspect_err(log).ok()
+        delivery.copy(&self.settings, topic, queue_id, record)
     }
 
     /// Returns true if a message is in this member's log but not yet dispatched to its ConsumeQueue. A consumer may have

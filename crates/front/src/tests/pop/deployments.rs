@@ -645,11 +645,7 @@ async fn resent_dead_letter_of_a_dead_letter_waits_for_a_subscriber_of_the_topic
         .ext
         .set("offset", &f.wait_for_records("%DLQ%two", 0, 1).await.view().physical_offset().to_string());
     client.call_ok(give_up).await;
-    let dead = f.wait_for_records("%DLQ%G", 0, 1).await;
-    let broker = &f.broker.context.broker;
-    let mut copy = RecordBuffer::default();
-    assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
-    broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+    resend_dead_letter(&f, 1).await;
     f.wait_for_records("%RETRY%G", 0, 1).await;
     assert_eq!(old.pull("%RETRY%G", 0, 0).await, (vec![], 1));
     old.commit("%RETRY%G", 1).await;
@@ -700,6 +696,23 @@ async fn deferred_retry_arrives_although_it_names_a_topic_that_its_group_has_nev
     consumer.commit("%RETRY%G", 1).await;
     assert_eq!(consumer.collect("%RETRY%G", 1, 1).await, ["failed"]);
     f.stop().await;
+}
+
+/// Lets the consumer group "other" give up the first message.
+async fn make_dead_letter_of_other(f: &Fixture, client: &mut Client) {
+    let mut give_up = super::retries::send_back(f, 0, "-1");
+    give_up.ext.set("group", "other");
+    client.call_ok(give_up).await;
+    f.wait_for_records("%DLQ%other", 0, 1).await;
+}
+
+/// Waits until the consumer group has `count` dead letters, and resends the last.
+async fn resend_dead_letter(f: &Fixture, count: u64) {
+    let dead = f.wait_for_records("%DLQ%G", 0, count).await;
+    let broker = &f.broker.context.broker;
+    let mut copy = RecordBuffer::default();
+    assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
+    broker.replica().store_messages(copy.bytes, 1).await.unwrap();
 }
 
 /// Stores a retry as a client does whose send-back has failed.
@@ -781,10 +794,7 @@ async fn dead_letter_that_its_own_group_has_failed_again_is_resent_to_the_consum
     f.wait_until(|f| f.state.offsets.has_begun("G", "%DLQ%G")).await;
     let dead = f.wait_for_records("%DLQ%G", 0, 2).await;
     assert_eq!(dead.view().failed_in(), Some("%DLQ%G"));
-    let broker = &f.broker.context.broker;
-    let mut copy = RecordBuffer::default();
-    assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
-    broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+    resend_dead_letter(&f, 2).await;
     f.wait_for_records("%RETRY%G", 0, 1).await;
     assert_eq!(consumer.pull("%RETRY%G", 0, 0).await.0, ["a"]);
     f.stop().await;
@@ -814,15 +824,11 @@ async fn resent_dead_letter_reaches_a_reader_of_dead_letters_only_if_it_was_read
     let mut reader = Puller::push(&f, "G", "reader", &[("%DLQ%other", "*")]).await;
     reader.commit("T", 1).await;
     f.wait_until(|f| f.state.offsets.has_begun("G", "T")).await;
-    let broker = &f.broker.context.broker;
     for (count, mark, body) in [(1, "", "dropped"), (2, "__DEAD_IN\u{1}%DLQ%other\u{2}", "own")] {
         let properties = format!("RETRY_TOPIC\u{1}T\u{2}{mark}").into();
         let header = SendHeader { properties, reconsume_times: 99, ..send_header("%RETRY%G") };
         client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(body)).await;
-        let dead = f.wait_for_records("%DLQ%G", 0, count).await;
-        let mut copy = RecordBuffer::default();
-        assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
-        broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+        resend_dead_letter(&f, count).await;
     }
     f.wait_for_records("%RETRY%G", 0, 2).await;
     assert_eq!(reader.pull("%RETRY%G", 0, 0).await, (vec!["own".into()], 2));
@@ -875,9 +881,7 @@ async fn dead_letter_that_a_tool_of_its_group_sends_back_reaches_the_consumers_o
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letter_of_another_group_that_a_tool_sends_as_a_retry_reaches_a_consumer_that_pops() {
     let (f, mut client) = start_with(&["a"]).await;
-    let mut give_up = super::retries::send_back(&f, 0, "-1");
-    give_up.ext.set("group", "other");
-    client.call_ok(give_up).await;
+    make_dead_letter_of_other(&f, &mut client).await;
     let held = client.pop(pop_of(1)).await;
     client.call_ok(held[0].acknowledgement()).await;
     store_retry(&mut client, "RETRY_TOPIC=T;__DEAD_IN=%DLQ%other;", "again").await;
@@ -888,19 +892,13 @@ async fn dead_letter_of_another_group_that_a_tool_sends_as_a_retry_reaches_a_con
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_dead_letter_that_dies_again_is_resent_to_a_consumer_that_pops() {
     let (f, mut client) = start_with(&["a"]).await;
-    let mut give_up = super::retries::send_back(&f, 0, "-1");
-    give_up.ext.set("group", "other");
-    client.call_ok(give_up).await;
+    make_dead_letter_of_other(&f, &mut client).await;
     let held = client.pop(pop_of(1)).await;
     client.call_ok(held[0].acknowledgement()).await;
     let properties = "RETRY_TOPIC\u{1}T\u{2}__DEAD_IN\u{1}%DLQ%other\u{2}".into();
     let header = SendHeader { properties, reconsume_times: 99, ..send_header("%RETRY%G") };
     client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("again")).await;
-    let dead = f.wait_for_records("%DLQ%G", 0, 1).await;
-    let broker = &f.broker.context.broker;
-    let mut copy = RecordBuffer::default();
-    assert!(broker.send_encoder().resend("G", &dead.view(), &mut copy).is_ok());
-    broker.replica().store_messages(copy.bytes, 1).await.unwrap();
+    resend_dead_letter(&f, 1).await;
     assert_eq!(bodies(&client.pop(PopHeader { poll_time: 9000, ..pop_of(1) }).await), ["again"]);
     f.stop().await;
 }
@@ -908,10 +906,7 @@ async fn forwarded_dead_letter_that_dies_again_is_resent_to_a_consumer_that_pops
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_of_dead_letters_on_another_broker_group_is_not_popped_with_its_first_topic() {
     let (other, mut client) = start_with(&["a"]).await;
-    let mut give_up = super::retries::send_back(&other, 0, "-1");
-    give_up.ext.set("group", "other");
-    client.call_ok(give_up).await;
-    other.wait_for_records("%DLQ%other", 0, 1).await;
+    make_dead_letter_of_other(&other, &mut client).await;
     Puller::push(&other, "G", "reader", &[("%DLQ%other", "*")]).await.commit("%DLQ%other", 1).await;
     other.wait_until(|other| other.state.offsets.has_begun("G", "%DLQ%other")).await;
     let mut list = raftmq_broker::ReaderList::default();
@@ -925,7 +920,7 @@ async fn retry_of_dead_letters_on_another_broker_group_is_not_popped_with_its_fi
     store_retry(&mut client, "RETRY_TOPIC=T;", "own").await;
     f.wait_for_records("%RETRY%G", 0, 2).await;
     assert_eq!(bodies(&client.pop(PopHeader { poll_time: 9000, ..pop_of(2) }).await), ["own"]);
-    f.wait_for_records("%DLQ%G", 0, 1).await;
+    f.wait_for_records("%RETRY%G_%DLQ%other", 0, 1).await;
     other.stop().await;
     f.stop().await;
 }
@@ -933,12 +928,17 @@ async fn retry_of_dead_letters_on_another_broker_group_is_not_popped_with_its_fi
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_dead_letter_waits_for_a_consumer_of_its_first_topic_while_another_topic_is_popped() {
     let (f, mut client) = start_with(&["a"]).await;
-    let mut give_up = super::retries::send_back(&f, 0, "-1");
-    give_up.ext.set("group", "other");
-    client.call_ok(give_up).await;
+    make_dead_letter_of_other(&f, &mut client).await;
     client.call_ok(send("Later", "b")).await;
     client.pop(pop_of(1)).await;
     store_retry(&mut client, "RETRY_TOPIC=Later;__DEAD_IN=%DLQ%other;", "again").await;
     f.wait_for_records("%RETRY%G_Later", 0, 1).await;
+    // This one dies again, and is resent.
+    let properties = "RETRY_TOPIC\u{1}Later\u{2}__DEAD_IN\u{1}%DLQ%other\u{2}".into();
+    let header = SendHeader { properties, reconsume_times: 99, ..send_header("%RETRY%G") };
+    client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body("again")).await;
+    resend_dead_letter(&f, 1).await;
+    client.pop(pop_of(1)).await;
+    f.wait_for_records("%RETRY%G_Later", 0, 2).await;
     f.stop().await;
 }

@@ -1,4 +1,5 @@
 //! One member's part in the retirement of a broker group: it gives its delayed messages and dead letters away, or takes them.
+//! It takes the retries of a broker group that lacks their topic in a similar way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,7 +13,7 @@ use raftmq_broker::produce::delay::waiting::WaitingMessages;
 use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{HandoverCommand, RETENTION_MS, Topic, perm};
-use raftmq_broker::{HandedOverMessage, SENDS_IN_PROGRESS_TIME};
+use raftmq_broker::{HandedOverMessage, SENDS_IN_PROGRESS_TIME, StrayPair};
 use raftmq_cluster::call::{HandoverBatch, HandoverItem, Laggard, Remains, UnreadLiteTopic};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{
@@ -333,7 +334,7 @@ impl LocalMember {
             }
         }
         self.inherit(definitions).await?;
-        let records: Vec<_> = items.iter().map(decode).collect::<Result<_, _>>()?;
+        let records: Vec<_> = items.iter().map(|item| decode(&item.record)).collect::<Result<_, _>>()?;
         // The messages of another topic may go to another broker group in the next attempt, so each topic is a series of its own.
         let mut by_origin = BTreeMap::<_, Vec<_>>::new();
         for (item, bytes) in items.iter().zip(&records) {
@@ -347,10 +348,18 @@ impl LocalMember {
         }
         Ok(())
     }
+
+    /// Stores the retries that a broker group without their topic has sent.
+    pub(super) async fn take_strays(&self, pair: StrayPair, encoded: &[String]) -> Result<(), Problem> {
+        self.leadership()?;
+        let decoded: Vec<_> = encoded.iter().map(|record| decode(record)).collect::<Result<_, _>>()?;
+        let records: Vec<_> = decoded.iter().map(|bytes| parse(bytes)).collect::<Result<_, _>>()?;
+        self.broker().retries().take_strays(&pair, &records).await.map_err(problem_of)
+    }
 }
 
-fn decode(item: &HandoverItem) -> Result<Vec<u8>, Problem> {
-    STANDARD.decode(&item.record).map_err(|error| ProblemKind::Invalid.with(error))
+fn decode(record: &str) -> Result<Vec<u8>, Problem> {
+    STANDARD.decode(record).map_err(|error| ProblemKind::Invalid.with(error))
 }
 
 fn parse(bytes: &[u8]) -> Result<RecordView<'_>, Problem> {

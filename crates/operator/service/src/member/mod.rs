@@ -62,6 +62,7 @@ mod waiting;
 use std::sync::Arc;
 
 use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_broker::StrayPair;
 use raftmq_cluster::call::{Answer, Call};
 use raftmq_cluster::{Member, page_of};
 use raftmq_message::kv::KvChange;
@@ -96,6 +97,9 @@ impl LocalMember {
             }
             Call::ConfirmHandoverBatch(copied) => {
                 json_of(Box::pin(self.confirm_handover_batch(&copied)).await)
+            }
+            Call::TakeStrays { group, topic, records } => {
+                json_of(Box::pin(self.take_strays(StrayPair { group, topic }, &records)).await)
             }
             Call::Inherit(definitions) => json_of(Box::pin(self.inherit(definitions)).await),
             Call::ChangeKv { namespace, key, value } => {

@@ -8,6 +8,7 @@ use raftmq_access::AclKey;
 use raftmq_api::{Problem, ProblemKind, Request, tr};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
+use raftmq_broker::consume::owed::Retries;
 use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
@@ -57,6 +58,10 @@ impl MemberPort for LocalMember {
 
     fn unused_lanes(&self) -> &UnusedLanes {
         &self.broker().consumer_groups().unused_lanes
+    }
+
+    fn retries(&self) -> &Arc<Retries> {
+        self.broker().retries()
     }
 
     fn drains(&self) -> &DrainBoard {
