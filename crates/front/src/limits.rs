@@ -171,8 +171,10 @@ pub(crate) const CONCURRENT_LOOKUPS_MAX: usize = 4;
 /// Limits the body of a request that changes topics or consumer groups. Their settings stay in memory, and those of one
 /// topic or group have to fit into a log entry.
 pub(crate) const SETTINGS_BYTES_MAX: usize = 128 * 1024;
-/// Limits the body of a query or action from another node. The largest are those with the rules of a user.
-pub(crate) const ADMIN_REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Limits the body of a query from another node.
+pub(crate) const ADMIN_QUERY_BYTES_MAX: usize = 1 << 20;
+/// Limits the body of an action from another node. The largest ones hand over a message of 8 MiB, in Base64.
+pub(crate) const ADMIN_ACTION_BYTES_MAX: usize = 12 << 20;
 /// Longest time that a request waits for a leader. It is shorter than the clients' 3 s timeout, so that they still have time to
 /// try another broker group.
 pub(crate) const LEADER_WAIT_MAX: Duration = Duration::from_secs(2);

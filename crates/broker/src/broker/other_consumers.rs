@@ -11,15 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::Broker;
 use crate::clients::Connection;
 use crate::consume::broadcasters::write_in_parts;
-use crate::consume::owed::Retries;
 use crate::consume::reader_list::{ListedReaders, ReaderDigests, ReaderList, ReaderPage, ReaderStatus};
-use crate::consume::topics_elsewhere::{MissingTopics, PoppedTopics};
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::metadata::DrainProgress;
 use crate::queue::QueueKind;
 use crate::queue::queues::QueueLookup;
-use crate::queue::retry_queues::GroupTopic;
 use crate::replica::Replica;
 use crate::state::{AwaitedReader, BroadcasterKey, Named, NamedCommand, ReaderKey};
 
@@ -32,8 +29,6 @@ pub struct ConsumerReport {
     /// True if the readers have changed since they were listed.
     pub is_outdated: bool,
     pub drains: Vec<DrainProgress>,
-    #[serde(default)]
-    pub popped: PoppedTopics,
 }
 
 /// The readers on one other broker group.
@@ -73,12 +68,7 @@ impl<C: Connection> Broker<C> {
             readers: listed.list.page_for(known),
             is_outdated: listed.source != source,
             drains: self.consumer_groups().drains.own(),
-            popped: self.retries.popped_topics(),
         })
-    }
-
-    pub fn retries(&self) -> &Arc<Retries> {
-        &self.retries
     }
 
     fn readers(&self, running: BTreeSet<String>) -> ReaderList {
@@ -112,7 +102,7 @@ impl<C: Connection> Broker<C> {
         let topics_elsewhere = self.delivery_control.topics_elsewhere.clone();
         let compare = move |replica: &Replica| {
             let comparison = Comparison { replica, queues, running, others };
-            topics_elsewhere.replace(comparison.missing_topics());
+            topics_elsewhere.replace(comparison.topics_elsewhere());
             comparison.commands()
         };
         write_in_parts(&leadership, self.replica.read(compare).await?).await
@@ -161,20 +151,18 @@ impl Comparison<'_> {
         missing
     }
 
-    fn missing_topics(&self) -> MissingTopics {
-        let state = self.replica.state();
-        let mut missing = MissingTopics::default();
-        for other in &self.others {
-            for (name, _) in other.list.iter() {
-                if let ReaderKey { group, topic, broadcaster: None } = ReaderKey::of_name(name)
-                    && !is_light_queue(topic)
-                    && !state.topics.has(topic)
-                {
-                    missing.add(state, GroupTopic { group, topic }, &other.broker);
-                }
+    /// Returns for each consumer group the topics that it has begun on other broker groups, and that this one lacks.
+    fn topics_elsewhere(&self) -> BTreeMap<String, Arc<BTreeSet<String>>> {
+        let mut by_group = BTreeMap::<_, Arc<BTreeSet<_>>>::new();
+        for (name, _) in self.others.iter().flat_map(|other| other.list.iter()) {
+            if let ReaderKey { group, topic, broadcaster: None } = ReaderKey::of_name(name)
+                && !is_light_queue(topic)
+                && !self.replica.state().topics.has(topic)
+            {
+                Arc::make_mut(by_group.entry(group.to_owned()).or_default()).insert(topic.to_owned());
             }
         }
-        missing
+        by_group
     }
 
     fn has_arrived(&self, known: &AwaitedReader) -> bool {

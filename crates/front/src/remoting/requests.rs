@@ -11,7 +11,7 @@ use raftmq_remoting::codes::request::{self as codes, *};
 
 use crate::group::group_context::GroupContext;
 use crate::group::operator_calls;
-use crate::limits::{ADMIN_REQUEST_BYTES_MAX, HEARTBEAT_BYTES_MAX, SETTINGS_BYTES_MAX};
+use crate::limits::{ADMIN_ACTION_BYTES_MAX, ADMIN_QUERY_BYTES_MAX, HEARTBEAT_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::network::channel::Channel;
 use crate::remoting::handlers::{
     assignment, broker_config, broker_stats, call_consumer, cleaning, group_config, group_info, heartbeat,
@@ -611,7 +611,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
     RequestSpec::new(GET_USER_DIRECTORY, Leader, (Users, &[Get]), immediate!(users::directory)),
     // Parts of operators' queries and actions, which another node has received.
     RequestSpec::new(ADMIN_QUERY, Any, (Users, &[Get]), background!(operator_calls::execute))
-        .with_body_max(ADMIN_REQUEST_BYTES_MAX),
+        .with_body_max(ADMIN_QUERY_BYTES_MAX),
     RequestSpec::new(
         ADMIN_ACTION,
         Leader,
@@ -620,7 +620,7 @@ pub(crate) static REQUESTS: &[RequestSpec] = &[
             Box::pin(operator_calls::execute(context.clone(), command.with_own_memory()))
         }),
     )
-    .with_body_max(ADMIN_REQUEST_BYTES_MAX),
+    .with_body_max(ADMIN_ACTION_BYTES_MAX),
     // Requests for features that this broker does not have.
     RequestSpec::unsupported(
         GET_BROKER_HA_STATUS,
