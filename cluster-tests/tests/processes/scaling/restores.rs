@@ -341,15 +341,16 @@ fn separately_founded_broker_group_gets_the_lanes_from_before_its_time() {
 #[test]
 fn consumer_group_that_has_read_on_a_separately_founded_broker_group_becomes_the_lane_of_its_name() {
     let mut cluster = with_isolated_lane();
+    cluster.succeed(1, "group create behind --lane-of ledger --lane-rule env<0");
     cluster.succeed(1, "group create unrelated --lane-of ledger --lane-rule env<0");
     let own = cluster.address(4, PortKind::NameServer).to_string();
     found_separately(&mut cluster, &own);
     cluster.wait_until_ready(4);
-    for (group, topic) in [("ledger", "Sales"), ("trial", "Sales"), ("unrelated", "Stock")] {
-        cluster.succeed(4, &format!("send {topic} early"));
-        assert!(cluster.succeed(4, &format!("receive {topic} --group {group}")).contains("early"));
+    for (group, topic) in [("behind", "Sales"), ("ledger", "Sales"), ("unrelated", "Stock")] {
+        cluster.succeed(4, &format!("send {topic} before-{group}"));
+        assert!(cluster.succeed(4, &format!("receive {topic} --group {group}")).contains("before"));
     }
-    cluster.succeed(4, "send Stock owed");
+    assert!(cluster.succeed(4, "receive Sales --group trial").contains("before-ledger"));
     stop(cluster.processes.remove(&4).unwrap());
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
@@ -359,8 +360,10 @@ fn consumer_group_that_has_read_on_a_separately_founded_broker_group_becomes_the
     });
     wait_until("the route", || cluster.run(1, "topic show Sales").0 == 0);
     check_lane_in_sales(&cluster);
-    // The base group does not read this topic, so the lane would have hidden its messages.
+    // As lanes, these groups would not have got their messages.
+    cluster.succeed(1, "send Stock owed");
     assert!(cluster.succeed(1, "receive Stock --group unrelated").contains("owed"));
+    assert!(cluster.succeed(1, "receive Sales --group behind").contains("before-ledger"));
 }
 
 #[test]

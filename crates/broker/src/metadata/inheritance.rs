@@ -1,5 +1,6 @@
 //! The definitions that a new broker group takes from an existing one: settings, consumer groups, request modes and topics.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
@@ -11,6 +12,7 @@ use super::entries::add_entry;
 use super::isolation::inherit_isolation;
 use crate::error::{Error, LimitReached};
 use crate::queue::retry_names::is_retry_queue;
+use crate::replica::Replica;
 use crate::state::{ConfigOverride, Isolation, RequestMode, State, SubscriptionGroup, Topic};
 
 /// These settings describe the condition of one broker group: that it is drained, or that it was restored.
@@ -77,7 +79,7 @@ impl ConsumerGroupRegistry {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
             Definition::Group(ref group) if let Some(lane) = group.lane() => {
-                if may_become_lane(state, &group.name, lane.base) && !state.groups.is_lane(lane.base) {
+                if may_become_lane(replica, &group.name, lane.base) && !state.groups.is_lane(lane.base) {
                     return self.put_group(group.clone()).await;
                 }
                 if state.groups.base_of(&group.name) != lane.base {
@@ -105,13 +107,24 @@ impl ConsumerGroupRegistry {
     }
 }
 
-/// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. Its unread messages go to `base`
-/// then, so that has to read all its topics.
-fn may_become_lane(state: &State, name: &str, base: &str) -> bool {
-    let is_covered = |topic: &str| is_retry_queue(topic) || state.is_reader(base, topic);
+/// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. A lane gets no earlier messages
+/// and only a share of the later ones, so the group has to be at the end of its topics, and `base` has to read them too.
+fn may_become_lane(replica: &Replica, name: &str, base: &str) -> bool {
+    let state = replica.state();
+    let is_at_end = |topic: &Topic| {
+        (0..topic.queues()).all(|queue_id| {
+            let end = replica.store().queue(&topic.name, queue_id).map_or(0, |queue| queue.max_offset());
+            state.offsets.get(name, &topic.name, queue_id).unwrap_or(0) >= end
+        })
+    };
+    let is_covered = |topic: &String| {
+        is_retry_queue(topic)
+            || state.is_reader(base, topic) && state.topics.get(topic).is_some_and(|topic| is_at_end(&topic))
+    };
     state.groups.get(name).is_none_or(|known| {
+        let topics = BTreeSet::from_iter(state.offsets.of_group(name).into_iter().map(|commit| commit.topic));
         *known == SubscriptionGroup::new(name)
             && state.lanes.lane_set_of(name).is_none()
-            && state.offsets.of_group(name).iter().all(|commit| is_covered(&commit.topic))
+            && topics.iter().all(is_covered)
     })
 }
