@@ -52,7 +52,7 @@ pub use broker::{
     HandedOverMessage, LaneLag, OffsetCopy, OtherReaders, SENDS_IN_PROGRESS_TIME, StoredStart,
 };
 pub use consume::reader_list::{ReaderDigests, ReaderList};
-pub use consume::topics_elsewhere::{PoppedTopics, StrayPair};
+pub use consume::topics_elsewhere::PoppedTopics;
 pub use error::{ChildError, Error, LimitReached, NotServing};
 pub use limits::Limits;
 pub use raftmq_archive as archive;

@@ -56,7 +56,7 @@ impl OtherConsumers {
         let since = std::mem::replace(&mut self.log_end, leader.replica().store().max_physical_offset());
         self.await_former_readers(leader).await;
         if !leader.knows_others() {
-            leader.retries().set_popped_elsewhere(Vec::new());
+            leader.retries().set_popped_elsewhere(BTreeMap::new());
             if leader.state().awaited_readers.count() > 0 {
                 self.peers.clear();
                 self.store_readers(leader).await;
@@ -82,12 +82,10 @@ impl OtherConsumers {
         }
         join_all(self.peers.values_mut().map(|peer| peer.refresh(&peers))).await;
         leader.drains().set_others(self.peers.values().flat_map(|peer| peer.drains.clone()).collect());
-        let is_stored = self.store_readers(leader).await;
-        // A pop retry becomes a dead letter if nobody is known to have its topic.
-        let knows_topics = is_stored && self.peers.values().all(|peer| peer.readers.is_complete);
-        let popped = self.peers.values_mut().map(|peer| std::mem::take(&mut peer.popped));
-        leader.retries().set_popped_elsewhere(popped.filter(|_| knows_topics).collect());
-        if is_stored {
+        let popped =
+            self.peers.iter_mut().map(|(name, peer)| (name.clone(), std::mem::take(&mut peer.popped)));
+        leader.retries().set_popped_elsewhere(popped.collect());
+        if self.store_readers(leader).await {
             for peer in self.peers.values_mut().filter(|peer| peer.readers.is_complete) {
                 peer.readers.since = self.log_end;
             }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_broker::StrayPair;
+use raftmq_broker::consume::owed::StrayPair;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -57,7 +57,7 @@ async fn send_batch(
     };
     let records = batch.records.iter().map(|record| STANDARD.encode(record)).collect();
     let call = Call::TakeStrays { group: pair.group.clone(), topic: pair.topic.clone(), records };
-    let mut refusal = ProblemKind::Unavailable.with("no broker group with their topic is running");
+    let mut refusal = ProblemKind::Unavailable.with("no broker group that pops their topic is listed");
     for taker in peers.listed().filter(|name| takers.iter().any(|taker| taker == name)) {
         match brokers.call::<Value>(&peers.directory, taker, &call).await {
             Ok(_) => return leader.retries().pass_strays(batch).await.map_err(unavailable),

@@ -488,6 +488,59 @@ fn retries_on_a_broker_group_without_their_topic_reach_consumers_that_pop() {
 }
 
 #[test]
+fn large_retry_waits_through_a_restart_until_its_topic_is_popped_on_another_broker_group() {
+    let mut cluster = with_two_groups();
+    cluster.succeed(1, "topic create Solo --queues 1 --broker broker-a");
+    let large = "x".repeat(800 << 10);
+    for body in [&*large, "small"] {
+        Client::of_b(&cluster).store_retry("ledger", "Solo", 1, body);
+    }
+    cluster.kill(4);
+    cluster.start(&[4]);
+    let mut on_b = Client::of_b(&cluster);
+    wait_until("the deferral", || {
+        on_b.pop("ledger", "Sales").is_empty() && cluster.json(1, "group show ledger")["deferred"] == 2
+    });
+    let mut on_a = Client::of_a(&cluster);
+    let mut sizes = Vec::new();
+    wait_until("the retries", || {
+        sizes.extend(on_a.pop("ledger", "Solo").iter().map(String::len));
+        sizes.len() >= 2
+    });
+    assert_eq!(sizes, [large.len(), 5]);
+}
+
+#[test]
+fn canary_gets_no_resent_message_of_its_base_group_from_a_broker_group_without_the_topic() {
+    let cluster = with_two_groups();
+    cluster.succeed(1, "topic create Solo --queues 1 --broker broker-a");
+    cluster.succeed(1, "group create canary --lane-of ledger --lane-rule 50%");
+    let [mut on_a, mut on_b] = [Client::of_a(&cluster), Client::of_b(&cluster)];
+    on_b.store_retry("ledger", "Solo", 0, "resent");
+    wait_until("the deferral", || {
+        on_b.pop("ledger", "Sales").is_empty() && cluster.json(1, "group show ledger")["deferred"] == 1
+    });
+    for body in ["first", "second"] {
+        on_b.store_retry("canary", "Solo", 1, body);
+        let mut received = Vec::new();
+        wait_until(body, || {
+            received = on_a.pop("canary", "Solo");
+            !received.is_empty()
+        });
+        assert_eq!(received, [body]);
+    }
+    wait_until("the base group's message", || on_a.pop("ledger", "Solo") == ["resent"]);
+}
+
+#[test]
+fn retirement_hands_over_a_large_dead_letter() {
+    let cluster = with_two_groups();
+    Client::of_b(&cluster).store_retry("ledger", "Sales", 99, &"x".repeat(800 << 10));
+    cluster.succeed(1, "cluster retire-broker broker-b --yes");
+    wait_until("the copy", || cluster.json(1, "dlq list ledger")["items"][0]["broker"] == "broker-a");
+}
+
+#[test]
 fn retry_that_an_ended_lane_has_on_a_broker_group_without_its_topic_reaches_a_base_group_that_pops() {
     let cluster = with_two_groups();
     cluster.succeed(1, "topic create Solo --queues 1 --broker broker-a");

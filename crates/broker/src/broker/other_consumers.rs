@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::Broker;
 use crate::clients::Connection;
 use crate::consume::broadcasters::write_in_parts;
+use crate::consume::owed::Retries;
 use crate::consume::reader_list::{ListedReaders, ReaderDigests, ReaderList, ReaderPage, ReaderStatus};
+use crate::consume::topics_elsewhere::PoppedTopics;
 use crate::error::Error;
 use crate::leader::Leadership;
 use crate::metadata::DrainProgress;
@@ -29,6 +31,8 @@ pub struct ConsumerReport {
     /// True if the readers have changed since they were listed.
     pub is_outdated: bool,
     pub drains: Vec<DrainProgress>,
+    #[serde(default)]
+    pub popped: PoppedTopics,
 }
 
 /// The readers on one other broker group.
@@ -68,7 +72,12 @@ impl<C: Connection> Broker<C> {
             readers: listed.list.page_for(known),
             is_outdated: listed.source != source,
             drains: self.consumer_groups().drains.own(),
+            popped: self.retries.popped_topics(),
         })
+    }
+
+    pub fn retries(&self) -> &Arc<Retries> {
+        &self.retries
     }
 
     fn readers(&self, running: BTreeSet<String>) -> ReaderList {

@@ -5,16 +5,35 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-/// For each consumer group, the topics that it has begun on other broker groups, and that this one lacks.
+/// The topics that each consumer group pops now.
+pub type PoppedTopics = BTreeMap<String, BTreeSet<String>>;
+
+/// The topics that this broker group lacks, by the consumer group that reads them on other broker groups.
 #[derive(Default)]
-pub(crate) struct TopicsElsewhere(RwLock<BTreeMap<String, Arc<BTreeSet<String>>>>);
+pub(crate) struct TopicsElsewhere {
+    begun: RwLock<BTreeMap<String, Arc<BTreeSet<String>>>>,
+    popped: RwLock<PoppedTopics>,
+}
 
 impl TopicsElsewhere {
+    /// Returns the topics that a consumer group has begun.
     pub(crate) fn of_group(&self, group: &str) -> Arc<BTreeSet<String>> {
-        self.0.read().get(group).cloned().unwrap_or_default()
+        self.begun.read().get(group).cloned().unwrap_or_default()
     }
 
     pub(crate) fn replace(&self, by_group: BTreeMap<String, Arc<BTreeSet<String>>>) {
-        *self.0.write() = by_group;
+        *self.begun.write() = by_group;
+    }
+
+    pub(crate) fn popping_groups(&self) -> BTreeSet<String> {
+        self.popped.read().keys().cloned().collect()
+    }
+
+    pub(crate) fn popped_by(&self, group: &str) -> BTreeSet<String> {
+        self.popped.read().get(group).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set_popped(&self, popped: PoppedTopics) {
+        *self.popped.write() = popped;
     }
 }

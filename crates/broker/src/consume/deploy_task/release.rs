@@ -31,7 +31,7 @@ pub(super) struct Takers {
     /// versions that pop in turns change nothing here.
     pops: BTreeMap<String, Option<Filter>>,
     topics_elsewhere: Arc<BTreeSet<String>>,
-    /// Those of `topics_elsewhere` that are popped now. Their retries go there, where the filters decide.
+    /// The topics that this broker group lacks, and that are popped on another one now. Their retries go there, where the filters decide.
     popped_elsewhere: BTreeSet<String>,
 }
 
@@ -72,7 +72,7 @@ impl Takers {
 
     /// Returns the queue from which the consumers read the retries of a topic.
     fn retry_queue(&self, retries: &Retries, topic: &str) -> String {
-        match self.pops.contains_key(topic) || self.popped_elsewhere.contains(topic) {
+        match self.pops.contains_key(topic) {
             true => retries.queue_for(GroupTopic { group: &self.group, topic }),
             false => retry_topic(&self.group),
         }
@@ -86,12 +86,17 @@ impl Takers {
         queue: &PopQueue,
         record: &RecordView<'_>,
     ) -> Choice {
+        if !self.popped_elsewhere.is_empty()
+            && is_retry_queue_of(&queue.group, &queue.topic)
+            && let Some(topic) = retries.likely_topic(&queue.group, record)
+            && self.popped_elsewhere.contains(&topic)
+        {
+            return Choice::Copy(retries.queue_for(GroupTopic { group: &self.group, topic: &topic }));
+        }
         let origin = origin_of(queue, record);
         let matches = |filter: &Filter| filter.matches_record(record, &mut 0);
         let is_taken = if self.pops.contains_key(origin) {
             self.filters_of(origin).all(matches)
-        } else if self.popped_elsewhere.contains(origin) {
-            true
         } else {
             let pulled = retry_topic(&self.group);
             let mut pullers =
@@ -223,7 +228,11 @@ impl Progress {
         holder: &str,
         Recipient { name: recipient, in_place_of }: &Recipient,
     ) -> Result<bool, Error> {
-        let takers = Takers::of(parts, recipient);
+        let mut takers = Takers::of(parts, recipient);
+        if in_place_of.is_some() {
+            // Without a topic, this broker group cannot tell that the first choice has dropped it.
+            takers.popped_elsewhere.clear();
+        }
         if self.takers != takers {
             // The receives that wait show their filters when they look again.
             parts.topics_of(recipient).iter().for_each(|topic| parts.pops.wake(&topic.name));

@@ -45,4 +45,4 @@ pub use pass_reason::PassReason;
 pub(crate) use pass_reason::pass_reason_of;
 pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, may_go_to_relative, origin_of};
 pub use retries::Retries;
-pub use strays::StrayBatch;
+pub use strays::{StrayBatch, StrayPair};

@@ -1,15 +1,17 @@
 //! Opens retry queues, and copies messages between them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raftmq_message::RecordView;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{dlq_topic, group_of_dlq_topic, is_dead_letter_queue, retry_topic};
 use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 
+use super::strays::StrayPair;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::topics_elsewhere::TopicsElsewhere;
 use crate::error::Error;
@@ -36,6 +38,8 @@ pub struct Retries {
     pub(super) offsets: Arc<PendingOffsets>,
     pub(crate) encoder: Arc<SendEncoder>,
     pub(super) topics_elsewhere: Arc<TopicsElsewhere>,
+    /// The broker groups on which each pair pops, if this one lacks its topic.
+    pub(super) stray_takers: Mutex<BTreeMap<StrayPair, Vec<String>>>,
     threads: Arc<dyn Threads>,
     /// An entry takes no more copies once it has this many bytes.
     pub(crate) entry_bytes: usize,
@@ -44,10 +48,17 @@ pub struct Retries {
 /// The place to which the retries of a queue are copied.
 #[derive(Clone)]
 pub(super) enum Destination {
-    /// The queue of each message's pair.
+    /// The queue of each message's pair. Those of a topic that may be on another broker group are deferred.
     Popped,
     /// The topic from which the group pulls its retries. Those of the topic `except` are dropped.
     Pulled { except: Option<String> },
+}
+
+/// The fate of one retry that leaves its place.
+enum Target {
+    Topic(String),
+    Deferred,
+    Dropped,
 }
 
 /// The copies of consecutive messages of a retry queue.
@@ -56,10 +67,17 @@ pub(super) struct Copies {
     pub(super) entry: MessageEntry,
     /// The offset after the last message that was looked at.
     pub(super) end: u64,
-    queues: BTreeSet<(String, u32)>,
+    /// The offsets of the messages that stay owed without a copy.
+    pub(super) deferred: Vec<u64>,
+    pub(super) queues: BTreeSet<(String, u32)>,
 }
 
 impl Copies {
+    /// Returns the size of their entry.
+    fn bytes(&self) -> usize {
+        self.entry.records.len() + size_of_val(&*self.deferred) + LEASE_END_BYTES_MAX
+    }
+
     pub(super) fn push(&mut self, copy: MessageCopy) {
         self.entry.records.extend_from_slice(&copy.record);
         self.entry.count += 1;
@@ -77,7 +95,16 @@ impl Retries {
         threads: Arc<dyn Threads>,
         entry_bytes: usize,
     ) -> Self {
-        Self { replica, topics, offsets, encoder, topics_elsewhere, threads, entry_bytes }
+        Self {
+            replica,
+            topics,
+            offsets,
+            encoder,
+            topics_elsewhere,
+            stray_takers: Mutex::default(),
+            threads,
+            entry_bytes,
+        }
     }
 
     /// Returns false while the group may return to a release that knows no spare names and no cutoffs.
@@ -197,15 +224,27 @@ impl Retries {
     }
 
     fn encode(&self, queue: &PopQueue, offsets: Range<u64>, to: &Destination) -> Result<Copies, Error> {
-        let mut copies = Copies { end: offsets.start, ..Copies::default() };
+        let first = offsets.start;
+        let mut copies = Copies { end: first, ..Copies::default() };
         for offset in offsets.take(self.read_max(queue, copies.end, MOVED_PER_ENTRY_MAX)) {
-            let copy = self.read_own(queue, offset, |record| {
-                let target = self.target_of(&queue.group, record, to)?;
-                self.encoder.copy_failed(&FailedDelivery::of_retry(&queue.group, record), target, record)
-            })?;
+            if offset > first && copies.bytes() > self.entry_bytes {
+                break;
+            }
+            let copy =
+                self.read_own(queue, offset, |record| match self.target_of(&queue.group, record, to) {
+                    Target::Topic(topic) => self.encoder.copy_failed(
+                        &FailedDelivery::of_retry(&queue.group, record),
+                        topic,
+                        record,
+                    ),
+                    Target::Deferred => {
+                        copies.deferred.push(offset);
+                        None
+                    }
+                    Target::Dropped => None,
+                })?;
             if let Some(copy) = copy {
-                let bytes = copies.entry.records.len() + copy.record.len() + LEASE_END_BYTES_MAX;
-                if copies.entry.count > 0 && bytes > self.entry_bytes {
+                if offset > first && copies.bytes() + copy.record.len() > self.entry_bytes {
                     break;
                 }
                 copies.push(copy);
@@ -215,25 +254,30 @@ impl Retries {
         Ok(copies)
     }
 
-    /// Returns the topic for the copy of a retry; `None` if it is dropped.
-    fn target_of(&self, group: &str, record: &RecordView<'_>, to: &Destination) -> Option<String> {
+    fn target_of(&self, group: &str, record: &RecordView<'_>, to: &Destination) -> Target {
         let state = self.replica.state();
-        let exists =
-            |topic: &str| state.topics.has(topic) || self.topics_elsewhere.of_group(group).contains(topic);
-        let can_be_popped = |topic: &String| !is_retry_queue(topic) && exists(topic);
         match to {
-            Destination::Pulled { except: Some(except) } if retried_topic(record) == Some(except) => None,
-            Destination::Pulled { .. } => Some(retry_topic(group)),
-            Destination::Popped => Some(match self.likely_topic(group, record).filter(can_be_popped) {
-                Some(topic) => self.queue_for(GroupTopic { group, topic: &topic }),
-                None => dlq_topic(group),
-            }),
+            Destination::Pulled { except: Some(except) } if retried_topic(record) == Some(except) => {
+                Target::Dropped
+            }
+            Destination::Pulled { .. } => Target::Topic(retry_topic(group)),
+            Destination::Popped => {
+                match self.likely_topic(group, record).filter(|topic| !is_retry_queue(topic)) {
+                    Some(topic) if state.topics.has(&topic) => {
+                        Target::Topic(self.queue_for(GroupTopic { group, topic: &topic }))
+                    }
+                    Some(topic) if self.may_be_elsewhere(group, &topic) && state.deferred.has_room(group) => {
+                        Target::Deferred
+                    }
+                    _ => Target::Topic(dlq_topic(group)),
+                }
+            }
         }
     }
 
     /// Returns [`retried_topic`], unless the group reads a message's first topic instead of its dead letters, or the reverse. This is a
     /// guess, so it may decide where a retry goes, but not that it is given up.
-    pub(super) fn likely_topic(&self, group: &str, retry: &RecordView<'_>) -> Option<String> {
+    pub(crate) fn likely_topic(&self, group: &str, retry: &RecordView<'_>) -> Option<String> {
         let state = self.replica.state();
         let named = retried_topic(retry)?;
         let is_read =

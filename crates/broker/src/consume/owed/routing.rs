@@ -3,7 +3,6 @@
 //!
 //! *Invariant 12* of ARCHITECTURE.md: the copies and the cursor that passes their originals are one entry.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +10,13 @@ use raftmq_message::topic::retry_topic;
 use raftmq_raft::Change;
 use tokio::time::{Instant, sleep};
 
-use super::retries::{Destination, Retries};
+use super::retries::{Copies, Destination, Retries};
 use crate::clients::readers::{GroupReads, Protocol};
 use crate::counters::tasks::Task;
 use crate::error::Error;
 use crate::leader::{CopyLock, Entry, LeaderTask, Leadership, MessageEntry};
 use crate::queue::retry_queues::GroupTopic;
-use crate::state::{POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops};
+use crate::state::{Deferrals, Deferred, POP_FEATURE_LEVEL, PopCommand, PopQueue, Pops};
 
 const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
 /// A new leader waits this long for the consumers that pull, before it takes their retries away.
@@ -104,7 +103,15 @@ impl Retries {
                 }
             }
         }
-        if may_pop_all && !pulls_retries {
+        if pulls_retries {
+            // The pops of these strays have ended just after their release.
+            let popped = self.topics_elsewhere.popped_by(group);
+            for topic in self.topics_elsewhere.of_group(group).difference(&popped) {
+                for name in (GroupTopic { group, topic }).queues(self.replica.state()) {
+                    add(&name, Destination::Pulled { except: None });
+                }
+            }
+        } else if may_pop_all {
             add(&pulled, Destination::Popped);
         }
         moves
@@ -131,27 +138,30 @@ impl Retries {
         }
         self.start(&copy_lock, &queue, unread.start).await?;
         let copies = self.copy(&queue, unread.clone(), to).await?;
-        let has_moved = self.pass(&mut copy_lock, queue, unread.start..copies.end, copies.entry).await?;
-        Ok(has_moved && copies.end < unread.end)
+        let has_more = copies.end < unread.end;
+        Ok(self.pass(&mut copy_lock, queue, unread.start, copies).await? && has_more)
     }
 
-    /// Stores `copies` in one entry with the cursor that passes `offsets`. Returns false if these are not the next unread ones any more.
+    /// Stores `copies` in one entry with the cursor that passes their originals. Returns false if `first`, the offset of the first of these,
+    /// is not the next unread one any more.
     pub(super) async fn pass(
         &self,
         copy_lock: &mut CopyLock<'_>,
         queue: PopQueue,
-        offsets: Range<u64>,
-        copies: MessageEntry,
+        first: u64,
+        copies: Copies,
     ) -> Result<bool, Error> {
         let lease_lock = copy_lock.lock_leases().await;
         let cursor = self.replica.state().pops.cursor(&queue);
-        let Some(from) = cursor.filter(|_| self.unread(&queue).start == offsets.start) else {
-            return Ok(false);
-        };
+        let Some(from) = cursor.filter(|_| self.unread(&queue).start == first) else { return Ok(false) };
+        let deferrals = Deferrals { owed: copies.deferred, ..Deferrals::default() };
+        let marks = Change::from_commands::<Deferred>(deferrals.into_commands(queue.clone()))?;
         // No consumer takes the leased messages from here again, so they have to become retries.
-        let passing = PopCommand::pass(queue, from..offsets.end, false);
-        let entry = MessageEntry { change: Some(Change::new::<Pops>(&passing)?), ..copies };
-        lease_lock.write(Entry::Messages(entry)).await.stored()?;
+        let change = Change::append::<Pops>(marks, &PopCommand::pass(queue, from..copies.end, false))?;
+        lease_lock
+            .write(Entry::Messages(MessageEntry { change: Some(change), ..copies.entry }))
+            .await
+            .stored()?;
         Ok(true)
     }
 }

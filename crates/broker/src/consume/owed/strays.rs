@@ -1,25 +1,39 @@
-//! Gives away and takes *strays*: retries on a broker group that lacks their topic. Consumers that pop never come there, so the
-//! routing task collects strays in the queue of their pair, from where they go to a broker group that has the topic.
+//! Gives away and takes *strays*: retries on a broker group that lacks their topic, where consumers that pop never come.
 //!
-//! The giver passes them only after the taker has stored them. A failure in between doubles them.
+//! The routing task defers a stray. Once its topic is popped elsewhere, the deploy task releases it into the queue of its pair, from
+//! where it goes to that broker group. The giver passes it only after the taker has stored it, so a failure in between doubles it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
+use raftmq_message::child::is_light_queue;
 
 use super::retries::{Copies, Retries};
-use crate::consume::topics_elsewhere::{PoppedTopics, StrayPair};
+use crate::consume::topics_elsewhere::PoppedTopics;
 use crate::error::Error;
-use crate::leader::{Entry, Leadership, MessageEntry};
+use crate::leader::{Entry, Leadership};
 use crate::produce::send::FailedDelivery;
-use crate::queue::retry_queues::is_retry_queue;
-use crate::state::PopQueue;
+use crate::queue::retry_queues::{GroupTopic, is_retry_queue};
+use crate::state::{PopQueue, perm};
 
 /// A batch takes no further record that would bring it above this size.
 const BATCH_BYTES: usize = 128 << 10;
 const BATCH_MESSAGES_MAX: usize = 256;
+
+/// A consumer group, and a topic that it pops.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StrayPair {
+    pub group: String,
+    pub topic: String,
+}
+
+impl StrayPair {
+    fn as_pair(&self) -> GroupTopic<'_> {
+        GroupTopic { group: &self.group, topic: &self.topic }
+    }
+}
 
 /// The first unread strays of one queue.
 pub struct StrayBatch {
@@ -31,18 +45,39 @@ pub struct StrayBatch {
 }
 
 impl Retries {
-    /// Notes what the consumer groups pop on each other broker group.
-    pub fn set_popped_elsewhere(&self, reports: Vec<PoppedTopics>) {
-        self.topics_elsewhere.set_popped(reports);
+    /// Notes what the consumer groups pop on the other broker groups, whose names are the keys.
+    pub fn set_popped_elsewhere(&self, reports: BTreeMap<String, PoppedTopics>) {
+        let mut popped = PoppedTopics::new();
+        let mut takers = BTreeMap::<_, Vec<_>>::new();
+        for (broker, report) in reports {
+            for (group, topics) in report {
+                let is_missing =
+                    |topic: &String| !self.replica.state().topics.has(topic) && !is_light_queue(topic);
+                for topic in topics.into_iter().filter(is_missing) {
+                    popped.entry(group.clone()).or_default().insert(topic.clone());
+                    takers.entry(StrayPair { group: group.clone(), topic }).or_default().push(broker.clone());
+                }
+            }
+        }
+        self.topics_elsewhere.set_popped(popped);
+        *self.stray_takers.lock() = takers;
     }
 
     pub(crate) fn popped_topics(&self) -> PoppedTopics {
         self.offsets.readers.popped_topics()
     }
 
-    /// Returns the pairs that have strays, each with the broker groups that may take them.
+    /// Returns true if a consumer group may read a topic on another broker group, which this one lacks. That broker group may be down,
+    /// or the consumers may begin later, so only a deletion speaks against it.
+    pub(super) fn may_be_elsewhere(&self, group: &str, topic: &str) -> bool {
+        let is_deleted = || self.replica.state().removals.recent.generation(topic).is_some();
+        self.topics_elsewhere.of_group(group).contains(topic)
+            || self.replica.knows_other_groups() && !is_deleted()
+    }
+
+    /// Returns the pairs whose strays are ready to go, each with the broker groups on which it pops.
     pub fn stray_pairs(&self) -> BTreeMap<StrayPair, Vec<String>> {
-        let mut pairs = self.topics_elsewhere.strays();
+        let mut pairs = self.stray_takers.lock().clone();
         pairs.retain(|pair, _| self.queue_with_strays(pair).is_some());
         pairs
     }
@@ -93,7 +128,8 @@ impl Retries {
         let mut leadership = Leadership::current(&self.replica)?;
         let mut lock = leadership.lock_copies().await;
         let is_same = self.position_of(&queue, offsets.start) == first_position;
-        Ok(is_same && self.pass(&mut lock, queue, offsets, MessageEntry::default()).await?)
+        let none = Copies { end: offsets.end, ..Copies::default() };
+        Ok(is_same && self.pass(&mut lock, queue, offsets.start, none).await?)
     }
 
     /// Stores the strays of another broker group as pop retries of their pair.
@@ -105,11 +141,12 @@ impl Retries {
         let state = self.replica.state();
         let mut leadership = Leadership::current(&self.replica)?;
         let lock = leadership.lock_copies().await;
-        state.topics.existing_topic(topic)?;
+        let settings = state.topics.existing_topic(topic)?;
         if !state.groups.has(group) {
             return Err(Error::NoGroup(group.clone()));
         }
-        if is_retry_queue(topic) || state.handover.change().is_some() {
+        let is_readable = settings.perm & perm::READ != 0 && settings.read_queues > 0;
+        if !is_readable || is_retry_queue(topic) || state.handover.change().is_some() {
             return Err(Error::Forbidden("sending"));
         }
         let target = self.queue_for(pair.as_pair());

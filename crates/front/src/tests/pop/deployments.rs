@@ -920,8 +920,26 @@ async fn retry_of_dead_letters_on_another_broker_group_is_not_popped_with_its_fi
     store_retry(&mut client, "RETRY_TOPIC=T;", "own").await;
     f.wait_for_records("%RETRY%G", 0, 2).await;
     assert_eq!(bodies(&client.pop(PopHeader { poll_time: 9000, ..pop_of(2) }).await), ["own"]);
-    f.wait_for_records("%RETRY%G_%DLQ%other", 0, 1).await;
+    f.wait_until(|f| f.state.deferred.count_of("G") == 1).await;
     other.stop().await;
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retries_of_another_broker_group_are_refused_while_their_topic_cannot_be_read() {
+    use raftmq_broker::state::{Topic, perm};
+    let (f, mut client) = start_with(&["a"]).await;
+    assert_eq!(bodies(&client.pop(pop_of(1)).await), ["a"]);
+    store_retry(&mut client, "RETRY_TOPIC=T;", "stray").await;
+    let stray = f.wait_for_records("%RETRY%G_T", 0, 1).await;
+    let broker = &f.broker.context.broker;
+    let pair = raftmq_broker::consume::owed::StrayPair { group: "G".into(), topic: "T".into() };
+    for (bits, is_taken) in [(perm::WRITE, false), (perm::READ, true)] {
+        let topic = Topic { perm: bits, ..Topic::clone(&f.state.topics.get("T").unwrap()) };
+        crate::tests::changes::store_topic(broker, topic).await.unwrap();
+        assert_eq!(broker.retries().take_strays(&pair, &[stray.view()]).await.is_ok(), is_taken);
+    }
+    f.wait_for_records("%RETRY%G_T", 0, 2).await;
     f.stop().await;
 }
 

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use raftmq_api::{ListTransactions, Problem, ProblemKind};
+use raftmq_broker::consume::owed::StrayPair;
 use raftmq_broker::metadata::{Definition, TopicChange};
 use raftmq_broker::produce::delay::waiting::WaitingMessages;
 use raftmq_broker::queue::child_reader::ChildReader;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::state::{HandoverCommand, RETENTION_MS, Topic, perm};
-use raftmq_broker::{HandedOverMessage, SENDS_IN_PROGRESS_TIME, StrayPair};
+use raftmq_broker::{HandedOverMessage, SENDS_IN_PROGRESS_TIME};
 use raftmq_cluster::call::{HandoverBatch, HandoverItem, Laggard, Remains, UnreadLiteTopic};
 use raftmq_message::properties::names;
 use raftmq_message::topic::{

@@ -62,7 +62,7 @@ mod waiting;
 use std::sync::Arc;
 
 use raftmq_api::{Problem, ProblemKind, Request};
-use raftmq_broker::StrayPair;
+use raftmq_broker::consume::owed::StrayPair;
 use raftmq_cluster::call::{Answer, Call};
 use raftmq_cluster::{Member, page_of};
 use raftmq_message::kv::KvChange;
