@@ -11,7 +11,6 @@ use raftmq_message::topic::{dlq_topic, group_of_dlq_topic, is_dead_letter_queue,
 use raftmq_raft::Purpose;
 use raftmq_world::Threads;
 
-use super::strays::StrayPair;
 use crate::consume::offsets::PendingOffsets;
 use crate::consume::topics_elsewhere::TopicsElsewhere;
 use crate::error::Error;
@@ -43,6 +42,19 @@ pub struct Retries {
     threads: Arc<dyn Threads>,
     /// An entry takes no more copies once it has this many bytes.
     pub(crate) entry_bytes: usize,
+}
+
+/// A consumer group, and a topic that it pops.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StrayPair {
+    pub group: String,
+    pub topic: String,
+}
+
+impl StrayPair {
+    pub(super) fn as_pair(&self) -> GroupTopic<'_> {
+        GroupTopic { group: &self.group, topic: &self.topic }
+    }
 }
 
 /// The place to which the retries of a queue are copied.
@@ -273,6 +285,14 @@ impl Retries {
                 }
             }
         }
+    }
+
+    /// Returns true if a consumer group may read a topic on another broker group, which this one lacks. That broker group may be down,
+    /// or the consumers may begin later, so only a deletion speaks against it.
+    fn may_be_elsewhere(&self, group: &str, topic: &str) -> bool {
+        let is_deleted = || self.replica.state().removals.recent.generation(topic).is_some();
+        self.topics_elsewhere.of_group(group).contains(topic)
+            || self.replica.knows_other_groups() && !is_deleted()
     }
 
     /// Returns [`retried_topic`], unless the group reads a message's first topic instead of its dead letters, or the reverse. This is a

@@ -10,30 +10,17 @@ use std::sync::Arc;
 use raftmq_message::RecordView;
 use raftmq_message::child::is_light_queue;
 
-use super::retries::{Copies, Retries};
+use super::retries::{Copies, Retries, StrayPair};
 use crate::consume::topics_elsewhere::PoppedTopics;
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::FailedDelivery;
-use crate::queue::retry_queues::{GroupTopic, is_retry_queue};
+use crate::queue::retry_queues::is_retry_queue;
 use crate::state::{PopQueue, perm};
 
 /// A batch takes no further record that would bring it above this size.
 const BATCH_BYTES: usize = 128 << 10;
 const BATCH_MESSAGES_MAX: usize = 256;
-
-/// A consumer group, and a topic that it pops.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StrayPair {
-    pub group: String,
-    pub topic: String,
-}
-
-impl StrayPair {
-    fn as_pair(&self) -> GroupTopic<'_> {
-        GroupTopic { group: &self.group, topic: &self.topic }
-    }
-}
 
 /// The first unread strays of one queue.
 pub struct StrayBatch {
@@ -65,14 +52,6 @@ impl Retries {
 
     pub(crate) fn popped_topics(&self) -> PoppedTopics {
         self.offsets.readers.popped_topics()
-    }
-
-    /// Returns true if a consumer group may read a topic on another broker group, which this one lacks. That broker group may be down,
-    /// or the consumers may begin later, so only a deletion speaks against it.
-    pub(super) fn may_be_elsewhere(&self, group: &str, topic: &str) -> bool {
-        let is_deleted = || self.replica.state().removals.recent.generation(topic).is_some();
-        self.topics_elsewhere.of_group(group).contains(topic)
-            || self.replica.knows_other_groups() && !is_deleted()
     }
 
     /// Returns the pairs whose strays are ready to go, each with the broker groups on which it pops.
