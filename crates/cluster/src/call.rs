@@ -150,7 +150,7 @@ pub enum Call {
         topic: String,
         records: Vec<String>,
     },
-    /// Adds the definitions that a new broker group lacks.
+    /// Adds the definitions that a new broker group lacks. The answer names the lanes that it has refused.
     Inherit(Vec<Definition>),
     ChangeKv {
         namespace: String,

@@ -74,6 +74,8 @@ pub trait MemberPort: Send + Sync {
     fn is_in_use(&self, subject: Subject, since_ms: i64) -> Outcome<'_, bool>;
     /// Deletes an ended lane at once, and gives its messages to its base group.
     fn vacate_lane<'a>(&'a self, name: &'a str, missed: MissedDeletion) -> Outcome<'a, ()>;
+    /// Ends the isolation of a deleted lane whose name this broker group uses in another way.
+    fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()>;
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()>;
     fn release_readers<'a>(

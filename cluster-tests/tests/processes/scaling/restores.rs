@@ -263,9 +263,9 @@ fn one_name_server_of_another_cluster_in_a_list_stops_a_client_command() {
     }
 }
 
-#[test]
-fn backlog_of_a_deleted_canary_goes_to_the_base_group_and_not_to_a_test_lane_with_its_name() {
-    let mut cluster = with_older_backup();
+/// Returns a cluster in which the canary "trial" of "ledger" owns a message on broker-b.
+fn with_backlog_of_a_canary() -> Cluster {
+    let cluster = with_older_backup();
     for command in [
         "topic create Sales --queues 1 --broker broker-b",
         "group create ledger",
@@ -275,7 +275,12 @@ fn backlog_of_a_deleted_canary_goes_to_the_base_group_and_not_to_a_test_lane_wit
     ] {
         cluster.succeed(1, command);
     }
-    assert!(!cluster.run(1, "receive Sales --group ledger").1.contains("real"));
+    cluster
+}
+
+/// Gives the canary's name to a test lane while broker-b is down. Returns what the base group then receives, and the numbers of deferred
+/// messages of both.
+fn replace_canary_during_outage(cluster: &mut Cluster) -> (String, [Value; 2]) {
     cluster.kill(4);
     cluster.run(1, "group change trial --end-lane --yes");
     wait_until("the deletion", || {
@@ -287,12 +292,26 @@ fn backlog_of_a_deleted_canary_goes_to_the_base_group_and_not_to_a_test_lane_wit
     wait_until("the send", || cluster.run(1, "send Sales fake --property env=1").0 == 0);
     let received = cluster.succeed(1, "receive Sales --group trial");
     assert!(received.contains("fake") && !received.contains("real"), "{received}");
-    // This command reads no retries, so the backlog goes on waiting for a consumer that does.
-    assert!(!cluster.run(1, "receive Sales --group ledger").1.contains("fake"));
-    assert_eq!(
-        ["ledger", "trial"].map(|group| cluster.json(1, &format!("group show {group}"))["deferred"].clone()),
-        [1, 0]
-    );
+    let received = cluster.succeed(1, "receive Sales --group ledger");
+    assert!(!received.contains("fake"), "{received}");
+    let deferred = |group| cluster.json(1, &format!("group show {group}"))["deferred"].clone();
+    (received, ["ledger", "trial"].map(deferred))
+}
+
+#[test]
+fn backlog_of_a_deleted_canary_goes_to_the_base_group_and_not_to_a_test_lane_with_its_name() {
+    let mut cluster = with_backlog_of_a_canary();
+    assert!(!cluster.succeed(1, "receive Sales --group ledger").contains("real"));
+    let (received, deferred) = replace_canary_during_outage(&mut cluster);
+    // `receive` reads no retries, so the backlog goes on waiting for a consumer that does.
+    assert_eq!(deferred, [1, 0], "{received}");
+}
+
+#[test]
+fn base_group_that_has_not_passed_the_backlog_of_a_deleted_canary_reads_it_from_the_queue() {
+    let (received, deferred) = replace_canary_during_outage(&mut with_backlog_of_a_canary());
+    assert!(received.contains("real"), "{received} {deferred:?}");
+    assert_eq!(deferred, [0, 0]);
 }
 
 /// Returns a cluster in which "ledger" has the isolated lane "trial".
@@ -364,6 +383,79 @@ fn consumer_group_that_has_read_on_a_separately_founded_broker_group_becomes_the
     cluster.succeed(1, "send Stock owed");
     assert!(cluster.succeed(1, "receive Stock --group unrelated").contains("owed"));
     assert!(cluster.succeed(1, "receive Sales --group behind").contains("before-ledger"));
+}
+
+/// Returns a cluster that broker-x has joined, on which the ordinary consumer group "trial" has a backlog in "Sales".
+fn with_taken_lane_name() -> Cluster {
+    let mut cluster = with_isolated_lane();
+    let own = cluster.address(4, PortKind::NameServer).to_string();
+    found_separately(&mut cluster, &own);
+    cluster.wait_until_ready(4);
+    for command in [
+        "topic create Sales --queues 1",
+        "send Sales first",
+        "receive Sales --group trial",
+        "send Sales backlog",
+        "receive Sales --group ledger",
+    ] {
+        cluster.succeed(4, command);
+    }
+    stop(cluster.processes.remove(&4).unwrap());
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the warning", || {
+        fs::read_to_string(cluster.folder.path("n4.log")).unwrap().contains("setting-differs")
+    });
+    wait_until("the route", || cluster.run(1, "topic show Sales").0 == 0);
+    cluster
+}
+
+/// Returns true if the base group gets a new message with this property.
+fn reaches_ledger(cluster: &Cluster, property: &str) -> bool {
+    cluster.succeed(1, &format!("send Sales probe --property {property}"));
+    cluster.succeed(1, "send Sales real");
+    let received = cluster.succeed(1, "receive Sales --group ledger");
+    assert!(received.contains("real"), "{received}");
+    received.contains("probe")
+}
+
+#[test]
+fn lane_whose_name_is_taken_on_a_separate_broker_group_is_isolated_there_and_takes_over_after_the_backlog() {
+    let cluster = with_taken_lane_name();
+    assert!(!reaches_ledger(&cluster, "env=1"));
+    let received = cluster.succeed(1, "receive Sales --group trial");
+    assert!(received.contains("backlog") && received.contains("probe"), "{received}");
+    // An ordinary consumer group refuses this change.
+    wait_until("the lane", || cluster.run(1, "group change trial --lane-rule env>0").0 == 0);
+    check_lane_in_sales(&cluster);
+}
+
+#[test]
+fn isolation_follows_a_lane_whose_name_is_taken_on_a_separate_broker_group() {
+    let cluster = with_taken_lane_name();
+    // The ordinary consumer group refuses these changes.
+    cluster.run(1, "group change trial --lane-rule stage>0");
+    wait_until("the new rule", || !reaches_ledger(&cluster, "stage=1"));
+    assert!(reaches_ledger(&cluster, "env=1"));
+    cluster.run(1, "group change trial --end-lane --yes");
+    assert!(!reaches_ledger(&cluster, "stage=1"));
+    wait_until("the deletion", || cluster.run(1, "group delete trial --yes").0 == 0);
+    assert!(reaches_ledger(&cluster, "stage=1"));
+}
+
+#[test]
+fn deletion_of_a_topic_on_a_stopped_separate_broker_group_says_that_it_is_still_to_come() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the topic", || cluster.run(1, "topic create Orders --broker broker-x").0 == 0);
+    cluster.succeed(1, "group create ledger");
+    cluster.kill(4);
+    wait_until("the announcement", || {
+        let (status, text) = cluster.run(1, "topic delete Orders --yes");
+        status != 0 && text.contains("gets the change when it returns")
+    });
 }
 
 #[test]

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::Broker;
 use crate::clients::Connection;
 use crate::consume::broadcasters::write_in_parts;
-use crate::consume::owed::Retries;
 use crate::consume::reader_list::{ListedReaders, ReaderDigests, ReaderList, ReaderPage, ReaderStatus};
 use crate::consume::topics_elsewhere::PoppedTopics;
 use crate::error::Error;
@@ -74,10 +73,6 @@ impl<C: Connection> Broker<C> {
             drains: self.consumer_groups().drains.own(),
             popped: self.retries.popped_topics(),
         })
-    }
-
-    pub fn retries(&self) -> &Arc<Retries> {
-        &self.retries
     }
 
     fn readers(&self, running: BTreeSet<String>) -> ReaderList {

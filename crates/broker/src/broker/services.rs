@@ -7,6 +7,7 @@ use super::Broker;
 use crate::clients::locks::QueueLockManager;
 use crate::clients::{ClientRegistry, Connection};
 use crate::consume::offsets::PendingOffsets;
+use crate::consume::owed::Retries;
 use crate::consume::pop::PopService;
 use crate::consume::pull::PullService;
 use crate::consume::resets::OffsetResetter;
@@ -51,6 +52,11 @@ impl<C: Connection> Broker<C> {
     /// Returns the part that decides and checks transactions.
     pub fn transactions(&self) -> &Transactions {
         &self.transactions
+    }
+
+    /// Returns the part that opens retry queues, and copies messages between them.
+    pub fn retries(&self) -> &Arc<Retries> {
+        &self.retries
     }
 
     /// Returns the part that answers and holds pulls.

@@ -8,11 +8,14 @@ use parking_lot::RwLock;
 /// The topics that each consumer group pops now.
 pub type PoppedTopics = BTreeMap<String, BTreeSet<String>>;
 
+/// For each consumer group and topic, the broker groups on which it is popped.
+pub(crate) type PopPlaces = BTreeMap<String, BTreeMap<String, Vec<String>>>;
+
 /// The topics that this broker group lacks, by the consumer group that reads them on other broker groups.
 #[derive(Default)]
 pub(crate) struct TopicsElsewhere {
     begun: RwLock<BTreeMap<String, Arc<BTreeSet<String>>>>,
-    popped: RwLock<PoppedTopics>,
+    popped: RwLock<Arc<PopPlaces>>,
 }
 
 impl TopicsElsewhere {
@@ -25,15 +28,15 @@ impl TopicsElsewhere {
         *self.begun.write() = by_group;
     }
 
-    pub(crate) fn popping_groups(&self) -> BTreeSet<String> {
-        self.popped.read().keys().cloned().collect()
+    pub(crate) fn popped(&self) -> Arc<PopPlaces> {
+        self.popped.read().clone()
     }
 
     pub(crate) fn popped_by(&self, group: &str) -> BTreeSet<String> {
-        self.popped.read().get(group).cloned().unwrap_or_default()
+        self.popped.read().get(group).into_iter().flat_map(BTreeMap::keys).cloned().collect()
     }
 
-    pub(crate) fn set_popped(&self, popped: PoppedTopics) {
-        *self.popped.write() = popped;
+    pub(crate) fn set_popped(&self, popped: PopPlaces) {
+        *self.popped.write() = Arc::new(popped);
     }
 }

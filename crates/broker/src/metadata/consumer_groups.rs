@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raftmq_message::topic::{is_system_group, retry_topic};
 use raftmq_raft::Purpose;
 
@@ -34,8 +35,10 @@ pub struct ConsumerGroupRegistry {
     lanes: LaneChecks,
     pub unused_lanes: UnusedLanes,
     pub drains: DrainBoard,
+    /// The lanes of other broker groups of which this member has warned that their names are taken here.
+    pub(super) refused_lanes: Mutex<BTreeSet<String>>,
     /// A change reads the present settings, so changes must not overlap.
-    turn: tokio::sync::Mutex<()>,
+    pub(super) turn: tokio::sync::Mutex<()>,
 }
 
 impl ConsumerGroupRegistry {
@@ -52,6 +55,7 @@ impl ConsumerGroupRegistry {
             lanes,
             unused_lanes: UnusedLanes::default(),
             drains: DrainBoard::default(),
+            refused_lanes: Mutex::default(),
             turn: tokio::sync::Mutex::new(()),
         }
     }

@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
-use raftmq_raft::Purpose;
+use raftmq_raft::{Change, Purpose};
 use serde::{Deserialize, Serialize};
 
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::add_entry;
-use super::isolation::inherit_isolation;
+use super::isolation::{inherit_isolation, isolation_after_deletion, isolation_change};
 use crate::error::{Error, LimitReached};
+use crate::leader::{Entry, Leadership, in_time};
+use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::is_retry_queue;
 use crate::replica::Replica;
+use crate::state::delivery_attributes::Lane;
 use crate::state::{ConfigOverride, Isolation, RequestMode, State, SubscriptionGroup, Topic};
 
 /// These settings describe the condition of one broker group: that it is drained, or that it was restored.
@@ -56,6 +59,12 @@ impl Definition {
         definitions
     }
 
+    /// Returns the name of this lane, unless a broker group has it as a lane of the same base group.
+    pub fn missing_lane(&self, state: &State) -> Option<&str> {
+        let Self::Group(group) = self else { return None };
+        (state.groups.base_of(&group.name) != group.lane()?.base).then_some(&group.name)
+    }
+
     /// Returns the isolations that have to go with these messages to another broker group. Each message comes with the time
     /// at which it is due. Those of existing lanes are included, because the other broker group may be younger than a message.
     pub fn isolations_for(state: &State, messages: &[(RecordView<'_>, i64)], now_ms: i64) -> Vec<Self> {
@@ -79,19 +88,7 @@ impl ConsumerGroupRegistry {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
             Definition::Group(ref group) if let Some(lane) = group.lane() => {
-                if may_become_lane(replica, &group.name, lane.base) && !state.groups.is_lane(lane.base) {
-                    return self.put_group(group.clone()).await;
-                }
-                if state.groups.base_of(&group.name) != lane.base {
-                    tracing::warn!(
-                        event = "setting-differs",
-                        subject = group.name,
-                        base = lane.base,
-                        "this broker group uses the name of a lane or of its base group in another way, so it has no \
-                         such lane: repeat `raftmq group create` for that lane"
-                    );
-                }
-                Ok(())
+                Box::pin(self.inherit_lane(group, lane)).await
             }
             Definition::Group(group) if state.groups.has(&group.name) => Ok(()),
             Definition::Group(group) => {
@@ -105,6 +102,51 @@ impl ConsumerGroupRegistry {
             }
         }
     }
+
+    /// If the lane's name is taken here, its base group still must not get its isolated messages. So it gets the isolation alone.
+    async fn inherit_lane(&self, group: &SubscriptionGroup, lane: Lane<'_>) -> Result<(), Error> {
+        let replica = &self.replica;
+        let groups = &replica.state().groups;
+        let name = &group.name;
+        let _turn = in_time(self.turn.lock()).await?;
+        if groups.base_of(name) == lane.base {
+            return Ok(());
+        }
+        if may_become_lane(replica, name, lane.base) && !groups.is_lane(lane.base) {
+            return self.put_group(group.clone()).await;
+        }
+        let leadership = Leadership::current(replica)?;
+        write(&leadership, isolation_change(replica, &leadership, name, lane).await?).await?;
+        if self.refused_lanes.lock().insert(name.clone()) {
+            tracing::warn!(
+                event = "setting-differs",
+                subject = name,
+                base = lane.base,
+                "this broker group uses the name of a lane or of its base group in another way, so it has no such \
+                 lane: let that consumer group catch up here, or give its application another one"
+            );
+        }
+        Ok(())
+    }
+
+    /// Ends the isolation of a lane that this broker group has never had, and that the cluster has deleted at `deleted_ms`.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the change is not stored.
+    pub async fn forget_refused_lane(&self, name: &str, deleted_ms: i64) -> Result<(), Error> {
+        let _turn = in_time(self.turn.lock()).await?;
+        self.refused_lanes.lock().remove(name);
+        if self.replica.state().groups.is_lane(name) {
+            return Ok(());
+        }
+        let leadership = Leadership::current(&self.replica)?;
+        write(&leadership, isolation_after_deletion(&self.replica, name, Some(deleted_ms))?).await
+    }
+}
+
+async fn write(leadership: &Leadership, change: Option<Change>) -> Result<(), Error> {
+    let Some(change) = change else { return Ok(()) };
+    leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
 }
 
 /// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. A lane gets no earlier messages
@@ -113,8 +155,8 @@ fn may_become_lane(replica: &Replica, name: &str, base: &str) -> bool {
     let state = replica.state();
     let is_at_end = |topic: &Topic| {
         (0..topic.queues()).all(|queue_id| {
-            let end = replica.store().queue(&topic.name, queue_id).map_or(0, |queue| queue.max_offset());
-            state.offsets.get(name, &topic.name, queue_id).unwrap_or(0) >= end
+            let stored = QueueReader::new(replica, &topic.name, queue_id).unexpired();
+            state.offsets.get(name, &topic.name, queue_id).unwrap_or(0).max(stored.start) >= stored.end
         })
     };
     let is_covered = |topic: &String| {

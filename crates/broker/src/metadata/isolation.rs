@@ -1,5 +1,6 @@
 //! Keeps the table of [isolations](Isolation) in step with the settings of lanes, and with the places to which their messages go.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_raft::{Change, Purpose};
@@ -66,22 +67,23 @@ pub(crate) fn isolation_after_deletion(
     deleted_ms: Option<i64>,
 ) -> Result<Option<Change>, Error> {
     let state = replica.state();
+    let present = state.isolations.present_named(name);
     let group = state.groups.get(name);
-    let Some(lane) = group.as_ref().and_then(|group| group.lane()) else { return Ok(None) };
+    let own_base = group.as_ref().and_then(|group| group.lane()).map(|lane| lane.base);
+    let bases: BTreeSet<_> = present.iter().map(|present| present.base.as_str()).chain(own_base).collect();
     let mut end = now(replica);
     let mut commands = Vec::new();
     if let Some(time_ms) = deleted_ms {
         end.time_ms = end.time_ms.min(time_ms);
-        for earlier in state.isolations.earlier_of(lane.base, name) {
+        for earlier in bases.into_iter().flat_map(|base| state.isolations.earlier_of(base, name)) {
             let too_late = earlier.end.filter(|end| end.time_ms > time_ms);
             commands.extend(
                 too_late.map(|end| NamedCommand::Put(earlier.until(IsolationEnd { time_ms, ..end }))),
             );
         }
     }
-    if let Some(present) = state.isolations.present_of(lane.base, name) {
-        commands.extend([NamedCommand::Put(present.until(end)), removal(&present)]);
-    }
+    commands
+        .extend(present.iter().flat_map(|present| [NamedCommand::Put(present.until(end)), removal(present)]));
     Ok(Change::from_commands::<Isolations>(commands)?)
 }
 

@@ -48,7 +48,7 @@ impl IsolationEnd {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Isolation {
     name: String,
-    base: String,
+    pub(crate) base: String,
     pub(crate) lane: String,
     pub(crate) rule: StoredRule,
     pub(crate) start: IsolationStart,
@@ -200,6 +200,13 @@ impl Isolations {
 
     pub(crate) fn present_of(&self, base: &str, lane: &str) -> Option<Arc<Isolation>> {
         self.get(&name_of(base, lane))
+    }
+
+    /// Returns the present isolations of lanes with one name. This broker group may use that name in another way.
+    pub(crate) fn present_named(&self, lane: &str) -> Vec<Arc<Isolation>> {
+        let mut all = self.all();
+        all.retain(|isolation| isolation.lane == lane && isolation.end.is_none());
+        all
     }
 
     /// Returns the isolations that a lane has had before its present one.

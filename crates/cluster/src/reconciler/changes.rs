@@ -108,13 +108,15 @@ pub async fn act_everywhere(
     };
     let results = join_all(listed.iter().map(|name| execute(name))).await;
     let mut results: Vec<_> = listed.iter().copied().zip(results).collect();
+    let mut postponed = Vec::new();
     for name in expected.iter().filter(|name| is_recorded(name) && !listed.contains(&name.as_str())) {
         let absence = tr!("answer-change-postponed", name);
         match changes_users(request) {
             true => results.push((name, Err(ProblemKind::Unavailable.with(absence)))),
-            false => fan_out.warn(format!("{absence}.")),
+            false => postponed.push(absence),
         }
     }
+    postponed.iter().for_each(|absence| fan_out.warn(format!("{absence}.")));
     for name in without_records.iter().filter(|name| !listed.contains(&name.as_str())) {
         fan_out.warn(tr!("answer-change-missed", name));
     }
@@ -124,7 +126,11 @@ pub async fn act_everywhere(
             && result.as_ref().is_err_and(is_temporary)
     };
     let late: Vec<_> = results.iter().filter(is_late).map(|(name, _)| *name).collect();
-    fan_out.combine_with_late(&plain, results, &late)
+    fan_out.combine_with_late(&plain, results, &late).map_err(|problem| match problem.kind {
+        // The subject may be on an absent broker group, where the change will still take effect.
+        ProblemKind::NotFound => problem.kind.with([vec![problem.detail], postponed].concat().join(". ")),
+        _ => problem,
+    })
 }
 
 /// The first broker group is the writer. While it has no leader, another broker group takes a revocation, or any change of a

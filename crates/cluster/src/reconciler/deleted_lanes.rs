@@ -34,7 +34,12 @@ impl DeletedLanes {
         let name = last_state.as_ref().map_or(&record.subject.name, |last| &last.name);
         let subject = SubjectKind::Group.named(name);
         let own = groups.get(name).filter(|_| record.subject.kind == SubjectKind::Group);
-        let Some(lane) = own.as_ref().and_then(|own| own.lane()) else { return Ok(true) };
+        let Some(lane) = own.as_ref().and_then(|own| own.lane()) else {
+            if last_state.is_some() {
+                member.forget_refused_lane(name, record.version.cast_signed()).await?;
+            }
+            return Ok(true);
+        };
         if record.field == CREATION {
             return make_way_for(member, record, lane).await;
         }

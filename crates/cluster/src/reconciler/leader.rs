@@ -17,7 +17,7 @@ use super::apply::Applier;
 use super::checks::{is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
-use super::seeding::{give_lanes, seed};
+use super::seeding::{give_lanes, introduce, seed};
 use crate::brokers::Brokers;
 use crate::call::{Call, Cursor, RecordQuery, Recorded};
 use crate::cluster_groups::ClusterGroups;
@@ -61,6 +61,8 @@ struct Peer {
     applied_version: Option<u64>,
     /// The time at which that has last happened.
     heard_at: Option<Instant>,
+    /// The version of the own table of consumer groups when the peer was last offered lanes.
+    offered_version: Option<u64>,
 }
 
 pub(crate) struct Reconciler<'a> {
@@ -109,7 +111,7 @@ impl Reconciler<'_> {
         );
         self.note_merges(&peers).await?;
         if applied.is_ok() && (has_heard || first_group == member.name()) {
-            self.give_lanes_to_separate_groups(&peers, began).await;
+            self.give_lanes_to_separate_groups(&peers, began, searches).await;
         }
         if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
             member.set_behind(self.behind(&peers.cluster_groups, version));
@@ -295,23 +297,40 @@ impl Reconciler<'_> {
         recorder.note(merged.iter().map(note).collect()).await.map_err(unavailable)
     }
 
-    /// Only the broker groups that have answered since `round_began` get them, so that a stopped one holds up no change.
-    async fn give_lanes_to_separate_groups(&self, peers: &Peers<'_>, round_began: Instant) {
+    /// Only the broker groups that have answered since `round_began` get them, so that a stopped one holds up no change. The first broker
+    /// group offers the refused ones again with each search, and after each change of a consumer group.
+    async fn give_lanes_to_separate_groups(&self, peers: &Peers<'_>, round_began: Instant, searches: bool) {
         let Self { brokers, member, memory } = self;
         let layout = brokers.node.layout();
-        let is_due = |name: &&str| {
+        let is_ready = |name: &&str| {
             !peers.cluster_groups.contains(name)
                 && layout.as_ref().is_none_or(|layout| !layout.groups.contains_key(*name))
                 && memory.peers.lock().get(*name).is_some_and(|peer| peer.heard_at >= Some(round_began))
-                && !member.records(|set| roster::has_given_lanes(set, member.name(), name))
                 && self.unmerged_since_restore(peers).is_empty()
         };
-        for name in Vec::from_iter(peers.listed().filter(is_due)) {
+        let is_first_group = peers.cluster_groups.first_group == member.name();
+        for name in Vec::from_iter(peers.listed().filter(is_ready)) {
+            let version = Some(member.state().groups.version());
+            let has_changed =
+                memory.peers.lock().get(name).is_some_and(|peer| peer.offered_version != version);
+            match member.records(|set| roster::refused_lanes(set, member.name(), name)) {
+                None => drop(timeout(MERGE_PATIENCE, Box::pin(introduce(peers, member, name))).await),
+                Some(refused) if is_first_group && !refused.is_empty() && (searches || has_changed) => {}
+                Some(_) => continue,
+            }
             // A later change of a lane must find it there.
             let _turn = memory.turn.lock().await;
-            if let Ok(Err(problem)) = timeout(LANES_PATIENCE, Box::pin(give_lanes(peers, member, name))).await
-            {
-                tracing::debug!(%problem, broker = name, "a separately founded broker group gets the lanes later");
+            match timeout(LANES_PATIENCE, Box::pin(give_lanes(peers, member, name))).await {
+                Ok(Ok(())) => {
+                    memory.peers.lock().entry(name.to_owned()).or_default().offered_version = version
+                }
+                outcome => {
+                    tracing::debug!(
+                        ?outcome,
+                        broker = name,
+                        "a separately founded broker group gets the lanes later"
+                    );
+                }
             }
         }
     }

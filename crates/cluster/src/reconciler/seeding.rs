@@ -1,6 +1,8 @@
 //! Gives a new broker group the definitions that the first broker group has. Records cannot do that, because much of it is
 //! no change for the whole cluster: it comes from a settings file, from clients, from mqadmin or from an earlier release.
 
+use std::collections::BTreeSet;
+
 use raftmq_api::Problem;
 use raftmq_broker::metadata::Definition;
 use raftmq_broker::state::SubjectKind;
@@ -56,6 +58,7 @@ pub(super) async fn seed(
 
 /// Gives the lanes of this broker group to one that was founded separately. It has no other definitions in common with this one, but
 /// clients use both alike. Without a lane, it would give that lane's messages to the base group, and all messages to the lane.
+/// A repetition offers only the lanes that it has refused.
 pub(super) async fn give_lanes(peers: &Peers<'_>, giver: &Member, broker: &str) -> Result<(), Problem> {
     let is_deleted = |name: &str| {
         let records = giver.records(|set| {
@@ -63,14 +66,26 @@ pub(super) async fn give_lanes(peers: &Peers<'_>, giver: &Member, broker: &str) 
         });
         records.iter().any(|records| records.last().is_some_and(|newest| is_deletion(newest)))
     };
-    for part in
-        Definition::lanes_of(giver.state(), |name| !is_deleted(name)).chunks(DEFINITIONS_PER_REQUEST_MAX)
-    {
-        peers.brokers.call::<Value>(&peers.directory, broker, &Call::Inherit(part.to_vec())).await?;
+    let earlier = giver.records(|set| roster::refused_lanes(set, giver.name(), broker));
+    let is_offered =
+        |name: &str| earlier.as_ref().is_none_or(|names| names.contains(name)) && !is_deleted(name);
+    let mut refused = BTreeSet::new();
+    for part in Definition::lanes_of(giver.state(), is_offered).chunks(DEFINITIONS_PER_REQUEST_MAX) {
+        let names: Option<Vec<String>> =
+            peers.brokers.call(&peers.directory, broker, &Call::Inherit(part.to_vec())).await?;
+        refused.extend(names.into_iter().flatten());
+    }
+    if earlier.as_ref() == Some(&refused) {
+        return Ok(());
     }
     let recorder = giver.recorder();
-    recorder
-        .note(vec![roster::lanes_given(giver.name(), recorder.next_version(), broker)])
-        .await
-        .map_err(unavailable)
+    let offer = roster::lanes_offered(giver.name(), recorder.next_version(), broker, &refused);
+    recorder.note(vec![offer]).await.map_err(unavailable)
+}
+
+/// Makes a broker group known to one that was founded separately, and that may look for others only rarely.
+pub(super) async fn introduce(peers: &Peers<'_>, newcomer: &Member, broker: &str) -> Result<(), Problem> {
+    let writer = newcomer.name().to_owned();
+    let records = newcomer.records(|set| roster::entries(set, &writer).cloned().collect());
+    peers.brokers.execute(&peers.directory, broker, &Call::Reconcile { writer, records }).await.map(drop)
 }

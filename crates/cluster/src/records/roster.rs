@@ -82,20 +82,24 @@ pub(crate) fn merged(broker: &str, version: u64, peer: &str) -> Record {
 }
 
 pub(crate) fn has_merged_since(set: &RecordSet, broker: &str, peer: &str, since: u64) -> bool {
-    has_record_since(set, broker, &format!("{MERGED_PREFIX}{peer}"), since)
+    newest_since(set, broker, &format!("{MERGED_PREFIX}{peer}"), since).is_some()
 }
 
-fn has_record_since(set: &RecordSet, broker: &str, field: &str, since: u64) -> bool {
-    set.of_field(&SubjectKind::Broker.named(broker), field).any(|record| record.version >= since)
+fn newest_since<'a>(set: &'a RecordSet, broker: &str, field: &str, since: u64) -> Option<&'a Record> {
+    let records = set.of_subject(&SubjectKind::Broker.named(broker)).map(|(_, record)| &**record);
+    records.filter(|record| record.field == field && record.version >= since).max()
 }
 
-/// Returns the record which says that a broker group has given its lanes to `peer`, which was founded separately.
-pub(crate) fn lanes_given(broker: &str, version: u64, peer: &str) -> Record {
-    about(broker, version, &format!("{LANES_PREFIX}{peer}"), &[])
+/// Returns the record which says that a broker group has offered its lanes to `peer`, which was founded separately.
+pub(crate) fn lanes_offered(broker: &str, version: u64, peer: &str, refused: &BTreeSet<String>) -> Record {
+    let names = Vec::from_iter(refused.iter().map(String::as_str)).join(" ");
+    about(broker, version, &format!("{LANES_PREFIX}{peer}"), names.as_bytes())
 }
 
-pub(crate) fn has_given_lanes(set: &RecordSet, broker: &str, peer: &str) -> bool {
-    has_record_since(set, broker, &format!("{LANES_PREFIX}{peer}"), generation_start(set, peer))
+/// Returns the lanes of a broker group that `peer` has refused, or `None` if it has not been offered them yet.
+pub(crate) fn refused_lanes(set: &RecordSet, broker: &str, peer: &str) -> Option<BTreeSet<String>> {
+    let offer = newest_since(set, broker, &format!("{LANES_PREFIX}{peer}"), generation_start(set, peer))?;
+    Some(String::from_utf8_lossy(&offer.value).split_whitespace().map(str::to_owned).collect())
 }
 
 pub(crate) fn service(broker: &str, version: u64, is_in_service: bool) -> Record {

@@ -286,7 +286,7 @@ impl Progress {
                 }
             };
             let redelivery = Redelivery::prepare(parts.retries, &queue, next, recipient, choose).await?;
-            let below = redelivery.end;
+            let below = redelivery.end();
             let count = offsets.count_in(0..below) - redelivery.done.len() as u64;
             if release(parts, leadership, queue, recipient, redelivery).await? {
                 rejected.below = below;

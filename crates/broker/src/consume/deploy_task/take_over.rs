@@ -49,8 +49,8 @@ pub(super) async fn take_dead_letters<C: Connection>(
         let from =
             replica.state().pops.cursor(&queue).filter(|_| retries.unread(&queue).start == unread.start);
         let Some(from) = from else { continue };
-        has_more |= copies.end < unread.end;
-        let passing = Change::new::<Pops>(&PopCommand::pass(queue, from..copies.end, false))?;
+        has_more |= copies.end() < unread.end;
+        let passing = Change::new::<Pops>(&PopCommand::pass(queue, from..copies.end(), false))?;
         copies.write(&lock, replica, Some(passing)).await?;
     }
     Ok(has_more)

@@ -90,7 +90,7 @@ impl Retries {
                     break;
                 }
                 let redelivery = Redelivery::prepare(self, &queue, offsets, heir, choose.clone()).await?;
-                next = redelivery.end;
+                next = redelivery.end();
                 let lock = leadership.lock_copies().await;
                 if !self.replica.state().groups.has(heir) {
                     return Ok(());

@@ -44,5 +44,5 @@ pub use light::{light_backlog, light_backlogs, light_readers};
 pub use pass_reason::PassReason;
 pub(crate) use pass_reason::pass_reason_of;
 pub(crate) use redelivery::{Choice, MESSAGES_PER_ENTRY_MAX, Redelivery, may_go_to_relative, origin_of};
-pub use retries::{Retries, StrayPair};
-pub use strays::StrayBatch;
+pub use retries::Retries;
+pub use strays::{StrayBatch, StrayPair};

@@ -1,16 +1,14 @@
 //! Copies messages into the retry queues of a consumer group, without using up an attempt.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
 use raftmq_message::topic::{SCHEDULE_TOPIC, dlq_topic};
 use raftmq_raft::{Change, Purpose};
 
-use super::retries::Retries;
+use super::retries::{Copies, Retries};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership, MessageEntry};
-use crate::limits::LEASE_END_BYTES_MAX;
 use crate::produce::send::FailedDelivery;
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{is_retry_queue_of, popped_topic};
@@ -33,12 +31,9 @@ pub(crate) enum Choice {
 /// The result of looking at the first messages of a list.
 #[derive(Default)]
 pub(crate) struct Redelivery {
-    entry: MessageEntry,
-    queues: BTreeSet<(String, u32)>,
+    copies: Copies,
     /// The offsets of the messages that are copied or dropped, or that have expired.
     pub(crate) done: Vec<u64>,
-    /// The offset after the last message that was looked at.
-    pub(crate) end: u64,
 }
 
 /// Returns the topic in which the consumer group of a queue has first met one of its messages.
@@ -93,28 +88,28 @@ impl Redelivery {
                     && let Some(copy) =
                         retries.encoder.copy_failed(&history(&queue, &recipient, record), target, record)
                 {
-                    let bytes = result.entry.records.len() + copy.record.len() + LEASE_END_BYTES_MAX;
-                    if result.entry.count > 0 && bytes + 10 * result.done.len() > retries.entry_bytes {
+                    let bytes = result.copies.bytes() + copy.record.len() + 10 * result.done.len();
+                    if result.copies.entry.count > 0 && bytes > retries.entry_bytes {
                         break;
                     }
-                    result.entry.records.extend_from_slice(&copy.record);
-                    result.entry.count += 1;
-                    result.queues.insert((copy.topic, copy.queue_id));
+                    result.copies.push(copy);
                 }
                 result.done.extend(is_done.then_some(offset));
-                result.end = offset + 1;
+                result.copies.end = offset + 1;
             }
             Ok(result)
         };
         retries.read(encode).await
     }
 
+    /// Returns the offset after the last message that was looked at.
+    pub(crate) fn end(&self) -> u64 {
+        self.copies.end
+    }
+
     /// Creates the retry queues of the copies. The caller holds the lock of the copies.
     pub(crate) async fn open_queues(&self, retries: &Retries, recipient: &str) -> Result<(), Error> {
-        for (topic, queue_id) in &self.queues {
-            retries.open(recipient, topic, *queue_id).await?;
-        }
-        Ok(())
+        retries.open_queues(recipient, &self.copies).await
     }
 
     /// Stores the copies in one entry with the change that ends their originals, if they end (*Invariant 12*).
@@ -124,10 +119,10 @@ impl Redelivery {
         replica: &Replica,
         change: Option<Change>,
     ) -> Result<(), Error> {
-        let entry = match (self.entry.count, change) {
+        let entry = match (self.copies.entry.count, change) {
             (0, None) => return Ok(()),
             (0, Some(change)) => Entry::Change(Purpose::Consumption, change),
-            (_, change) => Entry::Messages(MessageEntry { change, ..self.entry }),
+            (_, change) => Entry::Messages(MessageEntry { change, ..self.copies.entry }),
         };
         lock.write(entry).await.stored()?;
         replica.wait_until_visible().await;

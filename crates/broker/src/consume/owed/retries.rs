@@ -1,11 +1,11 @@
 //! Opens retry queues, and copies messages between them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use raftmq_message::RecordView;
+use raftmq_message::child::is_light_queue;
 use raftmq_message::properties::names;
 use raftmq_message::topic::{dlq_topic, group_of_dlq_topic, is_dead_letter_queue, retry_topic};
 use raftmq_raft::Purpose;
@@ -37,24 +37,9 @@ pub struct Retries {
     pub(super) offsets: Arc<PendingOffsets>,
     pub(crate) encoder: Arc<SendEncoder>,
     pub(super) topics_elsewhere: Arc<TopicsElsewhere>,
-    /// The broker groups on which each pair pops, if this one lacks its topic.
-    pub(super) stray_takers: Mutex<BTreeMap<StrayPair, Vec<String>>>,
     threads: Arc<dyn Threads>,
     /// An entry takes no more copies once it has this many bytes.
     pub(crate) entry_bytes: usize,
-}
-
-/// A consumer group, and a topic that it pops.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StrayPair {
-    pub group: String,
-    pub topic: String,
-}
-
-impl StrayPair {
-    pub(super) fn as_pair(&self) -> GroupTopic<'_> {
-        GroupTopic { group: &self.group, topic: &self.topic }
-    }
 }
 
 /// The place to which the retries of a queue are copied.
@@ -86,7 +71,7 @@ pub(super) struct Copies {
 
 impl Copies {
     /// Returns the size of their entry.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.entry.records.len() + size_of_val(&*self.deferred) + LEASE_END_BYTES_MAX
     }
 
@@ -107,16 +92,7 @@ impl Retries {
         threads: Arc<dyn Threads>,
         entry_bytes: usize,
     ) -> Self {
-        Self {
-            replica,
-            topics,
-            offsets,
-            encoder,
-            topics_elsewhere,
-            stray_takers: Mutex::default(),
-            threads,
-            entry_bytes,
-        }
+        Self { replica, topics, offsets, encoder, topics_elsewhere, threads, entry_bytes }
     }
 
     /// Returns false while the group may return to a release that knows no spare names and no cutoffs.
@@ -287,9 +263,14 @@ impl Retries {
         }
     }
 
+    /// Returns true for a topic that is missing on this broker group. A light queue is no topic.
+    pub(super) fn lacks(&self, topic: &str) -> bool {
+        !self.replica.state().topics.has(topic) && !is_light_queue(topic)
+    }
+
     /// Returns true if a consumer group may read a topic on another broker group, which this one lacks. That broker group may be down,
     /// or the consumers may begin later, so only a deletion speaks against it.
-    fn may_be_elsewhere(&self, group: &str, topic: &str) -> bool {
+    pub(super) fn may_be_elsewhere(&self, group: &str, topic: &str) -> bool {
         let is_deleted = || self.replica.state().removals.recent.generation(topic).is_some();
         self.topics_elsewhere.of_group(group).contains(topic)
             || self.replica.knows_other_groups() && !is_deleted()

@@ -21,6 +21,7 @@ use crate::state::{Deferrals, Deferred, POP_FEATURE_LEVEL, PopCommand, PopQueue,
 const ROUTING_INTERVAL: Duration = Duration::from_secs(1);
 /// A new leader waits this long for the consumers that pull, before it takes their retries away.
 const FIRST_PULL_WAIT: Duration = Duration::from_secs(3);
+const STRAY_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Clients ask for their request mode at this interval.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -41,11 +42,17 @@ impl Retries {
     async fn route(self: &Arc<Self>, leadership: &mut Leadership) {
         let began = Instant::now();
         let mut orphans = None;
+        let mut next_stray_search = began + FIRST_PULL_WAIT;
         loop {
             let step = self.replica.tasks().begin(Task::Retries);
             let mut readers = self.offsets.readers.present();
-            let popping_elsewhere = self.topics_elsewhere.popping_groups();
-            for group in &popping_elsewhere {
+            let popped_elsewhere = self.topics_elsewhere.popped();
+            // The search for abandoned strays goes through all offsets of the groups that pull.
+            let seeks_strays = Instant::now() >= next_stray_search && self.replica.knows_other_groups();
+            if seeks_strays {
+                next_stray_search = Instant::now() + STRAY_SEARCH_INTERVAL;
+            }
+            for group in popped_elsewhere.keys() {
                 readers.entry(group.clone()).or_default();
             }
             let mut has_more = false;
@@ -54,11 +61,21 @@ impl Retries {
                 for (group, reads) in &readers {
                     let fail = |error: Error| step.fail(format!("the consumer group {group}: {error}"));
                     self.reopen(group).await.unwrap_or_else(fail);
-                    let pops = reads.popped_topics().next().is_some() || popping_elsewhere.contains(group);
+                    let pops = reads.popped_topics().next().is_some() || popped_elsewhere.contains_key(group);
                     let may_pop_all = pops && began.elapsed() >= FIRST_PULL_WAIT;
                     for (queue, to) in self.misplaced(group, reads, may_pop_all) {
                         has_more |= self.move_next(leadership, queue, to).await.map_err(fail) == Ok(true);
                         step.advance();
+                    }
+                    if seeks_strays && reads.has(Protocol::Pull, &retry_topic(group)) {
+                        for queue in self.abandoned_strays(group) {
+                            let to = Destination::Pulled { except: None };
+                            if self.move_next(leadership, queue, to).await.map_err(fail) == Ok(true) {
+                                next_stray_search = Instant::now();
+                                has_more = true;
+                            }
+                            step.advance();
+                        }
                     }
                     tokio::task::consume_budget().await;
                 }
@@ -103,18 +120,25 @@ impl Retries {
                 }
             }
         }
-        if pulls_retries {
-            // The pops of these strays have ended just after their release.
-            let popped = self.topics_elsewhere.popped_by(group);
-            for topic in self.topics_elsewhere.of_group(group).difference(&popped) {
-                for name in (GroupTopic { group, topic }).queues(self.replica.state()) {
-                    add(&name, Destination::Pulled { except: None });
-                }
-            }
-        } else if may_pop_all {
+        if may_pop_all && !pulls_retries {
             add(&pulled, Destination::Popped);
         }
         moves
+    }
+
+    /// Returns the queues of a group's retries that were about to go to another broker group when the pops there ended.
+    fn abandoned_strays(&self, group: &str) -> Vec<PopQueue> {
+        let is_abandoned = |pair: GroupTopic<'_>| {
+            self.lacks(pair.topic)
+                && self.may_be_elsewhere(group, pair.topic)
+                && !self.topics_elsewhere.popped_by(group).contains(pair.topic)
+        };
+        let commits = self.replica.state().offsets.of_group(group).into_iter();
+        commits
+            .filter(|commit| GroupTopic::of_queue(group, &commit.topic).is_some_and(is_abandoned))
+            .map(|commit| PopQueue::new(group, &commit.topic, commit.queue_id))
+            .filter(|queue| !self.unread(queue).is_empty())
+            .collect()
     }
 
     /// Returns true if a queue has unread retries, or orderly leases, which do not leave it by themselves.

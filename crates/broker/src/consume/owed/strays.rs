@@ -8,19 +8,31 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use raftmq_message::RecordView;
-use raftmq_message::child::is_light_queue;
 
-use super::retries::{Copies, Retries, StrayPair};
-use crate::consume::topics_elsewhere::PoppedTopics;
+use super::retries::{Copies, Retries};
+use crate::consume::topics_elsewhere::{PopPlaces, PoppedTopics};
 use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::produce::send::FailedDelivery;
-use crate::queue::retry_queues::is_retry_queue;
+use crate::queue::retry_queues::{GroupTopic, is_retry_queue};
 use crate::state::{PopQueue, perm};
 
 /// A batch takes no further record that would bring it above this size.
 const BATCH_BYTES: usize = 128 << 10;
 const BATCH_MESSAGES_MAX: usize = 256;
+
+/// A consumer group, and a topic that it pops.
+#[derive(Clone, Debug)]
+pub struct StrayPair {
+    pub group: String,
+    pub topic: String,
+}
+
+impl StrayPair {
+    fn as_pair(&self) -> GroupTopic<'_> {
+        GroupTopic { group: &self.group, topic: &self.topic }
+    }
+}
 
 /// The first unread strays of one queue.
 pub struct StrayBatch {
@@ -34,20 +46,15 @@ pub struct StrayBatch {
 impl Retries {
     /// Notes what the consumer groups pop on the other broker groups, whose names are the keys.
     pub fn set_popped_elsewhere(&self, reports: BTreeMap<String, PoppedTopics>) {
-        let mut popped = PoppedTopics::new();
-        let mut takers = BTreeMap::<_, Vec<_>>::new();
+        let mut places = PopPlaces::new();
         for (broker, report) in reports {
             for (group, topics) in report {
-                let is_missing =
-                    |topic: &String| !self.replica.state().topics.has(topic) && !is_light_queue(topic);
-                for topic in topics.into_iter().filter(is_missing) {
-                    popped.entry(group.clone()).or_default().insert(topic.clone());
-                    takers.entry(StrayPair { group: group.clone(), topic }).or_default().push(broker.clone());
+                for topic in topics.into_iter().filter(|topic| self.lacks(topic)) {
+                    places.entry(group.clone()).or_default().entry(topic).or_default().push(broker.clone());
                 }
             }
         }
-        self.topics_elsewhere.set_popped(popped);
-        *self.stray_takers.lock() = takers;
+        self.topics_elsewhere.set_popped(places);
     }
 
     pub(crate) fn popped_topics(&self) -> PoppedTopics {
@@ -55,9 +62,14 @@ impl Retries {
     }
 
     /// Returns the pairs whose strays are ready to go, each with the broker groups on which it pops.
-    pub fn stray_pairs(&self) -> BTreeMap<StrayPair, Vec<String>> {
-        let mut pairs = self.stray_takers.lock().clone();
-        pairs.retain(|pair, _| self.queue_with_strays(pair).is_some());
+    pub fn stray_pairs(&self) -> Vec<(StrayPair, Vec<String>)> {
+        let mut pairs = Vec::new();
+        for (group, topics) in &*self.topics_elsewhere.popped() {
+            for (topic, brokers) in topics {
+                let pair = StrayPair { group: group.clone(), topic: topic.clone() };
+                pairs.extend(self.queue_with_strays(&pair).map(|_| (pair, brokers.clone())));
+            }
+        }
         pairs
     }
 
@@ -124,9 +136,11 @@ impl Retries {
         if !state.groups.has(group) {
             return Err(Error::NoGroup(group.clone()));
         }
-        let is_readable = settings.perm & perm::READ != 0 && settings.read_queues > 0;
-        if !is_readable || is_retry_queue(topic) || state.handover.change().is_some() {
-            return Err(Error::Forbidden("sending"));
+        if settings.perm & perm::READ == 0 || settings.read_queues == 0 || is_retry_queue(topic) {
+            return Err(Error::ChangeRejected(format!("consumers cannot pop {topic} on this broker group")));
+        }
+        if state.handover.change().is_some() {
+            return Err(Error::ChangeRejected("this broker group is being retired".to_owned()));
         }
         let target = self.queue_for(pair.as_pair());
         let mut copies = Copies::default();

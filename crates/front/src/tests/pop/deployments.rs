@@ -926,6 +926,43 @@ async fn retry_of_dead_letters_on_another_broker_group_is_not_popped_with_its_fi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retry_that_was_about_to_go_to_another_broker_group_is_pulled_once_the_pops_there_have_ended() {
+    use raftmq_broker::leader::{Entry, Leadership};
+    use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_RULE};
+    use raftmq_broker::state::{Record, RecordCommand, Records, Scope, SubjectKind};
+    let (f, mut client) = start_with(&["a"]).await;
+    let broker = &f.broker.context.broker;
+    let records = ["own", "other"].map(|name| Record {
+        version: 1,
+        subject: SubjectKind::Broker.named(name),
+        field: "service".into(),
+        scope: Scope::NONE,
+        value: vec![1],
+    });
+    let roster = RecordCommand::Merge { records: records.into(), are_applied: true };
+    let entry = Entry::command::<Records>(raftmq_raft::Purpose::Ordinary, &roster).unwrap();
+    broker.replica().set_away(false);
+    Leadership::current(broker.replica()).unwrap().write(entry).in_time().await.unwrap();
+    change(&f, "G", &[]).await.unwrap();
+    change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "50%")]).await.unwrap();
+    let popped = ["G", "L"].map(|group| (group.to_owned(), ["Far".to_owned()].into()));
+    broker.retries().set_popped_elsewhere([("other".to_owned(), popped.into())].into());
+    for group in ["G", "L"] {
+        broker.consumer_groups().create_retry_topic(group).await.unwrap();
+        let retries = format!("%RETRY%{group}");
+        let header = SendHeader { properties: "RETRY_TOPIC\u{1}Far\u{2}".into(), ..send_header(&retries) };
+        client.call_ok(Command::request(request::SEND_MESSAGE_V2, header.to_ext()).with_body(group)).await;
+    }
+    f.wait_until(|_| broker.retries().stray_pairs().len() == 2).await;
+    broker.retries().set_popped_elsewhere([].into());
+    for group in ["G", "L"] {
+        let mut puller = Puller::push(&f, group, group, &[("Far", "*")]).await;
+        assert_eq!(puller.collect(&format!("%RETRY%{group}"), 1, 1).await, [group]);
+    }
+    f.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retries_of_another_broker_group_are_refused_while_their_topic_cannot_be_read() {
     use raftmq_broker::state::{Topic, perm};
     let (f, mut client) = start_with(&["a"]).await;

@@ -441,6 +441,26 @@ async fn new_broker_group_takes_a_lane_that_an_early_consumer_has_created_as_an_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn base_group_gets_no_message_of_a_lane_whose_name_is_taken_until_that_name_is_deleted() {
+    let (old, _, _stable) = start().await;
+    let (new, mut producer) = start_with(&[]).await;
+    let broker = &new.broker.context.broker;
+    let groups = broker.consumer_groups();
+    groups.change_group(&GroupChange { retry_max_times: Some(1), ..GroupChange::new("L") }).await.unwrap();
+    for definition in Definition::lanes_of(&old.state, |_| true) {
+        groups.inherit(definition).await.unwrap();
+    }
+    producer.store(&["test", "paid"]).await;
+    assert!(!new.state.groups.is_lane("L"));
+    assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["paid"]);
+    delete(&new, "L").await.unwrap();
+    send_test(&mut producer, "later", LATER_MS).await;
+    assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["later"]);
+    old.stop().await;
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_of_a_former_expression_is_not_handed_over() {
     let (f, mut producer, _stable) = start().await;
     change(&f, "L", &[(LANE_RULE, "TAGS = 'trial'")]).await.unwrap();

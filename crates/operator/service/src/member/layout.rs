@@ -66,11 +66,14 @@ impl LocalMember {
         Ok(is_stored)
     }
 
-    pub(super) async fn inherit(&self, definitions: Vec<Definition>) -> Result<(), Problem> {
+    /// Returns the lanes that this broker group has not taken, because it uses their names in another way.
+    pub(super) async fn inherit(&self, definitions: Vec<Definition>) -> Result<Vec<String>, Problem> {
+        let mut refused = Vec::new();
         for definition in definitions {
-            self.broker().consumer_groups().inherit(definition).await.map_err(problem_of)?;
+            self.broker().consumer_groups().inherit(definition.clone()).await.map_err(problem_of)?;
+            refused.extend(definition.missing_lane(self.state()).map(str::to_owned));
         }
-        Ok(())
+        Ok(refused)
     }
 
     pub(super) async fn change_kv(&self, change: KvChange) -> Result<(), Problem> {

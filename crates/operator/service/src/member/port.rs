@@ -158,6 +158,11 @@ impl MemberPort for LocalMember {
         Box::pin(async move { self.broker().vacate_lane(name, missed).await.map_err(problem_of) })
     }
 
+    fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()> {
+        let groups = self.broker().consumer_groups();
+        Box::pin(async move { groups.forget_refused_lane(name, deleted_ms).await.map_err(problem_of) })
+    }
+
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()> {
         Box::pin(Self::advance_barriers(self, id, stage))
     }
