@@ -436,15 +436,36 @@ fn lane_whose_name_is_taken_on_a_separate_broker_group_is_isolated_there_and_tak
 
 #[test]
 fn isolation_follows_a_lane_whose_name_is_taken_on_a_separate_broker_group() {
-    let cluster = with_taken_lane_name();
+    let mut cluster = with_taken_lane_name();
     // The ordinary consumer group refuses these changes.
     cluster.run(1, "group change trial --lane-rule stage>0");
-    wait_until("the new rule", || !reaches_ledger(&cluster, "stage=1"));
-    assert!(reaches_ledger(&cluster, "env=1"));
+    assert!(!reaches_ledger(&cluster, "stage=1") && reaches_ledger(&cluster, "env=1"));
+    stop(cluster.processes.remove(&4).unwrap());
+    cluster.run(1, "group change trial --lane-rule site>0");
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the send", || cluster.run(1, "send Sales probe --property site=1").0 == 0);
+    assert!(!reaches_ledger(&cluster, "site=1"));
     cluster.run(1, "group change trial --end-lane --yes");
-    assert!(!reaches_ledger(&cluster, "stage=1"));
+    assert!(!reaches_ledger(&cluster, "site=1"));
     wait_until("the deletion", || cluster.run(1, "group delete trial --yes").0 == 0);
-    assert!(reaches_ledger(&cluster, "stage=1"));
+    assert!(reaches_ledger(&cluster, "site=1"));
+    let received = cluster.succeed(1, "receive Sales --group trial");
+    assert!(received.contains("backlog") && !received.contains("first"), "{received}");
+}
+
+#[test]
+fn ended_lane_takes_no_consumer_group_over_and_its_isolation_ends_with_its_deletion_on_the_first_broker_group()
+ {
+    let cluster = with_taken_lane_name();
+    cluster.run(1, "group change trial --end-lane --yes");
+    assert!(cluster.succeed(1, "receive Sales --group trial").contains("backlog"));
+    // Any change of a consumer group repeats the offer of the lane.
+    cluster.succeed(1, "group create other");
+    assert!(!reaches_ledger(&cluster, "env=1"));
+    assert!(cluster.succeed(1, "receive Sales --group trial").contains("real"));
+    wait_until("the deletion", || cluster.run(1, "group delete trial --broker broker-a --yes").0 == 0);
+    wait_until("the end of the isolation", || reaches_ledger(&cluster, "env=1"));
 }
 
 #[test]

@@ -29,6 +29,11 @@ pub enum Definition {
     RequestMode(RequestMode),
     Topic(Topic),
     Isolation(Isolation),
+    /// Says that a lane which the receiver has refused exists no more.
+    DeletedLane {
+        name: String,
+        time_ms: i64,
+    },
 }
 
 impl Definition {
@@ -96,6 +101,9 @@ impl ConsumerGroupRegistry {
             }
             Definition::Topic(topic) => self.topics.add_topic_if_missing(Purpose::Ordinary, topic).await,
             Definition::Isolation(isolation) => Box::pin(inherit_isolation(replica, isolation)).await,
+            Definition::DeletedLane { name, time_ms } => {
+                Box::pin(self.forget_refused_lane(&name, time_ms)).await
+            }
             Definition::RequestMode(mode) => {
                 let modes = &state.request_modes;
                 add_entry(replica, modes, Purpose::Ordinary, mode, max, LimitReached::RequestModes).await
@@ -112,7 +120,14 @@ impl ConsumerGroupRegistry {
         if groups.base_of(name) == lane.base {
             return Ok(());
         }
-        if may_become_lane(replica, name, lane.base) && !groups.is_lane(lane.base) {
+        if may_become_lane(replica, name, lane) && !groups.is_lane(lane.base) {
+            if groups.has(name) {
+                tracing::info!(
+                    group = name,
+                    base = lane.base,
+                    "a consumer group becomes the lane with its name"
+                );
+            }
             return self.put_group(group.clone()).await;
         }
         let leadership = Leadership::current(replica)?;
@@ -150,8 +165,9 @@ async fn write(leadership: &Leadership, change: Option<Change>) -> Result<(), Er
 }
 
 /// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. A lane gets no earlier messages
-/// and only a share of the later ones, so the group has to be at the end of its topics, and `base` has to read them too.
-fn may_become_lane(replica: &Replica, name: &str, base: &str) -> bool {
+/// and only a share of the later ones, so the group has to be at the end of its topics, and the base group has to read them too.
+/// An ended lane gets nothing.
+fn may_become_lane(replica: &Replica, name: &str, lane: Lane<'_>) -> bool {
     let state = replica.state();
     let is_at_end = |topic: &Topic| {
         (0..topic.queues()).all(|queue_id| {
@@ -161,7 +177,9 @@ fn may_become_lane(replica: &Replica, name: &str, base: &str) -> bool {
     };
     let is_covered = |topic: &String| {
         is_retry_queue(topic)
-            || state.is_reader(base, topic) && state.topics.get(topic).is_some_and(|topic| is_at_end(&topic))
+            || !lane.has_ended
+                && state.is_reader(lane.base, topic)
+                && state.topics.get(topic).is_some_and(|topic| is_at_end(&topic))
     };
     state.groups.get(name).is_none_or(|known| {
         let topics = BTreeSet::from_iter(state.offsets.of_group(name).into_iter().map(|commit| commit.topic));

@@ -252,6 +252,15 @@ async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
 /// Applies a change that its writer has accepted.
 async fn apply(member: &Member, records: &[Arc<Record>]) -> Result<Value, Problem> {
     let first = &records[0];
+    let Subject { kind, name } = &first.subject;
+    // An ordinary consumer group with the name of a deleted lane may belong to another application.
+    if *kind == SubjectKind::Group
+        && is_deletion(first)
+        && !member.state().groups.is_lane(name)
+        && member.records(|set| DeletedLane::precedes(first, set))
+    {
+        return Err(ProblemKind::NotFound.with(format!("{} has no lane {name}", member.name())));
+    }
     let result = make_change(member, records).await;
     let was_created_automatically = first.field == CREATION
         && result.as_ref().is_err_and(|problem| problem.kind == ProblemKind::Exists)

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, SubjectKind};
 use serde_json::Value;
-use tokio::sync::Mutex as AsyncMutex;
+use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::apply::Applier;
@@ -138,6 +138,7 @@ impl Reconciler<'_> {
                     || memory.peers.lock().get(name).is_some_and(|peer| peer.heard_at >= Some(returned_at))
             };
             self.merge_all(&peers, false).await.is_ok()
+                && self.ask_for_refused_lanes(&peers).await
                 && member.records(|set| peers.expected(set)).iter().all(is_heard)
         };
         memory.asked_at.lock().take_if(|at| *at < returned_at);
@@ -308,31 +309,52 @@ impl Reconciler<'_> {
                 && memory.peers.lock().get(*name).is_some_and(|peer| peer.heard_at >= Some(round_began))
                 && self.unmerged_since_restore(peers).is_empty()
         };
-        let is_first_group = peers.cluster_groups.first_group == member.name();
         for name in Vec::from_iter(peers.listed().filter(is_ready)) {
             let version = Some(member.state().groups.version());
             let has_changed =
                 memory.peers.lock().get(name).is_some_and(|peer| peer.offered_version != version);
-            match member.records(|set| roster::refused_lanes(set, member.name(), name)) {
-                None => drop(timeout(MERGE_PATIENCE, Box::pin(introduce(peers, member, name))).await),
-                Some(refused) if is_first_group && !refused.is_empty() && (searches || has_changed) => {}
-                Some(_) => continue,
+            if member.records(|set| roster::refused_lanes(set, member.name(), name)).is_none() {
+                let _ = timeout(MERGE_PATIENCE, Box::pin(introduce(peers, member, name))).await;
+            } else if !(self.repeats_offer(peers, name) && (searches || has_changed)) {
+                continue;
             }
-            // A later change of a lane must find it there.
-            let _turn = memory.turn.lock().await;
-            match timeout(LANES_PATIENCE, Box::pin(give_lanes(peers, member, name))).await {
-                Ok(Ok(())) => {
-                    memory.peers.lock().entry(name.to_owned()).or_default().offered_version = version
-                }
-                outcome => {
-                    tracing::debug!(
-                        ?outcome,
-                        broker = name,
-                        "a separately founded broker group gets the lanes later"
-                    );
-                }
-            }
+            let _ = self.offer_lanes(&memory.turn.lock().await, peers, name).await;
         }
+    }
+
+    fn repeats_offer(&self, peers: &Peers<'_>, peer: &str) -> bool {
+        let refused = self.member.records(|set| roster::refused_lanes(set, self.member.name(), peer));
+        peers.cluster_groups.first_group == self.member.name()
+            && refused.is_some_and(|lanes| !lanes.is_empty())
+    }
+
+    /// Needs the turn, because a later change of a lane must find it there.
+    async fn offer_lanes(
+        &self,
+        _turn: &MutexGuard<'_, Applier>,
+        peers: &Peers<'_>,
+        peer: &str,
+    ) -> Result<(), Problem> {
+        let version = Some(self.member.state().groups.version());
+        let offer = timeout(LANES_PATIENCE, Box::pin(give_lanes(peers, self.member, peer))).await;
+        offer.unwrap_or_else(|elapsed| Err(ProblemKind::Unavailable.with(elapsed))).inspect_err(|problem| {
+            tracing::debug!(%problem, broker = peer, "a separately founded broker group gets the lanes later");
+        })?;
+        self.memory.peers.lock().entry(peer.to_owned()).or_default().offered_version = version;
+        Ok(())
+    }
+
+    /// Asks for the present rules of the lanes that this broker group has refused. Returns true once it has them.
+    async fn ask_for_refused_lanes(&self, peers: &Peers<'_>) -> bool {
+        let member = self.member;
+        let givers = peers.listed().filter(|giver| {
+            let refused = member.records(|set| roster::refused_lanes(set, giver, member.name()));
+            refused.is_some_and(|lanes| !lanes.is_empty())
+        });
+        join_all(givers.map(|giver| Box::pin(introduce(peers, member, giver))))
+            .await
+            .iter()
+            .all(Result::is_ok)
     }
 
     async fn seed_groups_of_settings(&self, peers: &Peers<'_>) -> Result<(), Problem> {
@@ -422,6 +444,11 @@ impl Reconciler<'_> {
         if result.as_ref().is_err_and(is_temporary) {
             return result.map(|_| None);
         }
+        if records.first().is_some_and(|record| record.subject.kind == SubjectKind::Group) {
+            for name in Vec::from_iter(peers.listed().filter(|name| self.repeats_offer(&peers, name))) {
+                let _ = self.offer_lanes(&applier, &peers, name).await;
+            }
+        }
         // A broker group that was founded meanwhile may have copied the users before this change.
         if records.first().is_some_and(|record| is_of_users(&record.subject)) {
             let scope = Scope::among(&(&brokers_of(&Peers::find(brokers).await) - &names));
@@ -509,7 +536,11 @@ impl Reconciler<'_> {
         }
         recorder.merge(records).await.map_err(unavailable)?;
         let Some(awaited) = awaited else {
-            return Ok(Some(self.apply_pending().await.map(|()| Value::Null)));
+            let applied = self.apply_pending().await;
+            if applied.is_ok() && self.repeats_offer(&peers, writer) {
+                self.offer_lanes(&self.memory.turn.lock().await, &peers, writer).await?;
+            }
+            return Ok(Some(applied.map(|()| Value::Null)));
         };
         self.report_service(&peers).await?;
         self.check_seeded()?;

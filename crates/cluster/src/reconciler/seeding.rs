@@ -69,8 +69,14 @@ pub(super) async fn give_lanes(peers: &Peers<'_>, giver: &Member, broker: &str) 
     let earlier = giver.records(|set| roster::refused_lanes(set, giver.name(), broker));
     let is_offered =
         |name: &str| earlier.as_ref().is_none_or(|names| names.contains(name)) && !is_deleted(name);
+    let recorder = giver.recorder();
+    let deleted = earlier.iter().flatten().filter(|name| !giver.state().groups.is_lane(name));
+    let mut definitions: Vec<_> = deleted
+        .map(|name| Definition::DeletedLane { name: name.clone(), time_ms: recorder.now_ms() })
+        .collect();
+    definitions.extend(Definition::lanes_of(giver.state(), is_offered));
     let mut refused = BTreeSet::new();
-    for part in Definition::lanes_of(giver.state(), is_offered).chunks(DEFINITIONS_PER_REQUEST_MAX) {
+    for part in definitions.chunks(DEFINITIONS_PER_REQUEST_MAX) {
         let names: Option<Vec<String>> =
             peers.brokers.call(&peers.directory, broker, &Call::Inherit(part.to_vec())).await?;
         refused.extend(names.into_iter().flatten());
@@ -78,12 +84,12 @@ pub(super) async fn give_lanes(peers: &Peers<'_>, giver: &Member, broker: &str) 
     if earlier.as_ref() == Some(&refused) {
         return Ok(());
     }
-    let recorder = giver.recorder();
     let offer = roster::lanes_offered(giver.name(), recorder.next_version(), broker, &refused);
     recorder.note(vec![offer]).await.map_err(unavailable)
 }
 
-/// Makes a broker group known to one that was founded separately, and that may look for others only rarely.
+/// Makes a broker group known to one that was founded separately, and that may look for others only rarely. Before that one answers, it
+/// offers the refused lanes again.
 pub(super) async fn introduce(peers: &Peers<'_>, newcomer: &Member, broker: &str) -> Result<(), Problem> {
     let writer = newcomer.name().to_owned();
     let records = newcomer.records(|set| roster::entries(set, &writer).cloned().collect());

@@ -5,7 +5,7 @@
 
 use raftmq_api::{DeleteGroup, Request};
 use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
-use raftmq_broker::state::{Record, Scope, State, SubjectKind};
+use raftmq_broker::state::{Record, RecordSet, Scope, State, Subject, SubjectKind};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -45,14 +45,24 @@ impl DeletedLane {
         (record.field == FIELD).then(|| serde_json::from_slice(&record.value).ok())?
     }
 
-    /// No consumer group has a space in its name.
+    /// Returns true if the deletion of a consumer group is that of a lane.
+    pub(crate) fn precedes(deletion: &Record, set: &RecordSet) -> bool {
+        let subject = subject_of(&deletion.subject.name, deletion.version.saturating_sub(1));
+        set.of_field(&subject, FIELD).next().is_some()
+    }
+
     pub(crate) fn record(&self, version: u64, scope: &Scope) -> Record {
         Record {
             version,
-            subject: SubjectKind::Group.named(format!("{} {version}", self.name)),
+            subject: subject_of(&self.name, version),
             field: FIELD.to_owned(),
             scope: scope.clone(),
             value: json!(self).to_string().into_bytes(),
         }
     }
+}
+
+/// No consumer group has a space in its name.
+fn subject_of(lane: &str, version: u64) -> Subject {
+    SubjectKind::Group.named(format!("{lane} {version}"))
 }
