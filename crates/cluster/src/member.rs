@@ -10,7 +10,7 @@ use raftmq_api::{Problem, Request};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, LaneMarks, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, Journal, RecordSet, RoutePhase, Stage, State, Subject};
@@ -38,6 +38,7 @@ pub trait MemberPort: Send + Sync {
     fn replica(&self) -> &Arc<Replica>;
     fn report(&self) -> MemberReport;
     fn pace(&self) -> &Pace;
+    fn lane_marks(&self) -> &LaneMarks;
     fn unused_lanes(&self) -> &UnusedLanes;
     fn drains(&self) -> &DrainBoard;
     fn retries(&self) -> &Arc<Retries>;

@@ -318,6 +318,29 @@ fn base_group_that_has_not_passed_the_backlog_of_a_deleted_canary_reads_it_from_
     assert!(received.contains("real"), "{received}");
 }
 
+#[test]
+fn base_group_gets_what_a_successor_of_its_canary_has_read_on_a_broker_group_that_had_missed_the_deletion() {
+    let mut cluster = with_backlog_of_a_canary();
+    assert!(!cluster.succeed(1, "receive Sales --group ledger").contains("real"));
+    cluster.kill(4);
+    cluster.run(1, "group change trial --end-lane --yes");
+    wait_until("the deletion", || {
+        cluster.run(1, "group delete trial --yes");
+        !cluster.succeed(1, "group list").contains("trial")
+    });
+    cluster.run(1, "group create trial");
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
+    let own = cluster.address(4, PortKind::NameServer);
+    wait_until("the successor's read", || {
+        cluster.run(4, &format!("receive Sales --group trial --namesrv {own}")).1.contains("real")
+    });
+    cluster.start(&FOUNDERS);
+    wait_until("the deferred message", || {
+        cluster.run(1, "group show ledger").0 == 0 && cluster.json(1, "group show ledger")["deferred"] == 1
+    });
+}
+
 /// Returns a cluster in which "ledger" has the isolated lane "trial".
 fn with_isolated_lane() -> Cluster {
     let mut cluster = Cluster::new();

@@ -109,6 +109,7 @@ impl Reconciler<'_> {
         member.replica().set_reconciled(
             applied.is_ok() && (has_heard || first_group == member.name() || member.is_copy()),
         );
+        self.update_lane_marks(&peers, began, applied.is_ok());
         self.note_merges(&peers).await?;
         if applied.is_ok() && (has_heard || first_group == member.name()) {
             self.give_lanes_to_separate_groups(&peers, began, searches).await;
@@ -127,6 +128,7 @@ impl Reconciler<'_> {
     /// deletions are up to date, as far as the others have answered. Slow commits of its own do not count as their silence.
     pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
         let Self { brokers, member, memory } = self;
+        member.lane_marks().set(member.state());
         let recorder = member.recorder();
         if recorder.enter(recorder.next_version()).await.is_err() {
             return false;
@@ -152,6 +154,21 @@ impl Reconciler<'_> {
             pending.any(|record| record.subject.kind == SubjectKind::Group || is_deletion(record))
         });
         has_merged && (!is_behind || self.apply_pending().await.is_ok())
+    }
+
+    /// The first broker group and the separately founded ones can delete a lane. The marks stay while one of them is silent.
+    fn update_lane_marks(&self, peers: &Peers<'_>, round_began: Instant, has_applied: bool) {
+        let Self { member, memory, .. } = self;
+        let is_silent = |name: &String| {
+            name != member.name()
+                && !peers.cluster_groups.followers.contains(name)
+                && memory.peers.lock().get(name).is_none_or(|peer| peer.heard_at < Some(round_began))
+        };
+        if member.records(|set| peers.expected(set)).iter().any(is_silent) {
+            member.lane_marks().set(member.state());
+        } else if has_applied && member.state().records.read(|stored| stored.pending.is_empty()) {
+            member.lane_marks().clear();
+        }
     }
 
     /// Only a search asks the brokers that have had no records so far.

@@ -5,6 +5,7 @@
 //! `release.rs` then delivers them to a member that subscribes. So it does not matter whether that member has passed these
 //! messages already.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use crate::error::Error;
 use crate::leader::{Entry, Leadership};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::{addressee, is_retry_queue_of};
+use crate::replica::Replica;
 use crate::state::{
     BypassCommand, Bypasses, Deferrals, Deferred, LaneSet, OffsetCommand, OffsetCommit, Offsets, Owners,
     PopCommand, PopQueue, Pops, State, UNDECIDED_FEATURE_LEVEL,
@@ -68,6 +70,62 @@ pub(super) async fn defer_unread<C: Connection>(
         }
     }
     Ok(has_more)
+}
+
+/// Defers the messages of a deleted lane that have been read under its name since its [mark](crate::metadata::LaneMarks).
+pub(super) async fn defer_since_mark<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &mut Leadership,
+    lane: &str,
+) -> Result<(), Error> {
+    let state = parts.replica.state();
+    let Some(marks) = state.lanes.lane_set_of(lane).and(parts.groups.lane_marks.of_lane(lane)) else {
+        return Ok(());
+    };
+    let marks: BTreeMap<_, _> =
+        marks.iter().map(|mark| ((&mark.topic, mark.queue_id), mark.offset)).collect();
+    for topic in topics_of(parts.replica, lane).into_iter().filter(|topic| *topic != dlq_topic(lane)) {
+        for queue in parts.retries.queues_of(lane, &topic) {
+            let mark = marks.get(&(&topic, queue.queue_id)).copied();
+            let queues = parts.queues.clone();
+            let PopQueue { group, topic, queue_id } = queue.clone();
+            let start = move |_: &Replica| mark.or_else(|| queues.lane_start(&group, &topic, queue_id));
+            let first = QueueReader::new(parts.replica, &queue.topic, queue_id).unexpired().start;
+            let read =
+                parts.replica.read(start).await?.unwrap_or(0).max(first)..parts.retries.unread(&queue).start;
+            defer_again(parts, leadership, &queue, read).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn defer_again<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    leadership: &mut Leadership,
+    queue: &PopQueue,
+    mut offsets: Range<u64>,
+) -> Result<(), Error> {
+    let state = parts.replica.state();
+    let owners = Arc::new(Owners::of(state, &queue.group, &queue.topic));
+    while !offsets.is_empty() {
+        if !state.deferred.has_room(&queue.group) {
+            return Err(Error::ChangeRejected(format!(
+                "there is no room for the messages of the deleted lane {}: consume or discard deferred messages",
+                queue.group
+            )));
+        }
+        let kept;
+        (kept, offsets.start) = read_owed(parts, queue, offsets.clone(), &owners, &Heirs::Unknown).await?;
+        if let Some(marks) = Change::from_commands::<Deferred>(kept.into_commands(queue.clone()))? {
+            leadership
+                .lock_copies()
+                .await
+                .write(Entry::Change(Purpose::Consumption, marks))
+                .in_time()
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 /// Deals with the next messages of a running member in a topic that it does not read. Returns true if more are left.
@@ -158,6 +216,24 @@ fn find_owed(
     Ok((kept, if end < own_end { end } else { unread.end }))
 }
 
+/// Runs [`find_owed`] where it may block.
+async fn read_owed<C: Connection>(
+    parts: &DeployTaskParts<'_, C>,
+    queue: &PopQueue,
+    offsets: Range<u64>,
+    owners: &Arc<Owners>,
+    heirs: &Heirs,
+) -> Result<(Deferrals, u64), Error> {
+    let queue = queue.clone();
+    let owners = owners.clone();
+    let heirs = heirs.clone();
+    let delivery_control = parts.delivery_control.clone();
+    parts
+        .retries
+        .read(move |retries| find_owed(retries, &queue, offsets, &owners, &heirs, &delivery_control))
+        .await
+}
+
 /// Returns true if a move from `cursor` becomes part of the queue's bypass. That of a lane must not grow over offsets that its
 /// consumers have passed, as these show that the lane has read the topic.
 fn extends_bypass(state: &State, queue: &PopQueue, cursor: u64) -> bool {
@@ -181,14 +257,7 @@ async fn pass_next<C: Connection>(
         return Ok(false);
     }
     let owners = Arc::new(Owners::of(state, &queue.group, &queue.topic));
-    let rules = owners.clone();
-    let source = queue.clone();
-    let searched = unread.clone();
-    let heirs = heirs.clone();
-    let delivery_control = parts.delivery_control.clone();
-    let (kept, end) = retries
-        .read(move |retries| find_owed(retries, &source, searched, &rules, &heirs, &delivery_control))
-        .await?;
+    let (kept, end) = read_owed(parts, &queue, unread.clone(), &owners, heirs).await?;
     let mut lock = leadership.lock_copies_and_commits().await;
     if end == unread.start || !state.groups.has(&queue.group) {
         return Ok(false);

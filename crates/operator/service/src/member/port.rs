@@ -9,7 +9,7 @@ use raftmq_api::{Problem, ProblemKind, Request, tr};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, LaneMarks, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, RoutePhase, Stage, Subject, perm};
@@ -54,6 +54,10 @@ impl MemberPort for LocalMember {
 
     fn pace(&self) -> &Pace {
         self.broker().pace()
+    }
+
+    fn lane_marks(&self) -> &LaneMarks {
+        &self.broker().consumer_groups().lane_marks
     }
 
     fn unused_lanes(&self) -> &UnusedLanes {
