@@ -38,7 +38,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(300);
 const REQUESTS_PER_PEER_MAX: usize = 256;
 
 /// The brokers of the cluster.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Directory {
     /// The registered client addresses of each broker's members, the leader's first.
     pub addresses: BTreeMap<String, Vec<String>>,

@@ -10,7 +10,7 @@ use raftmq_api::{Problem, Request};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, LaneMarks, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, Journal, RecordSet, RoutePhase, Stage, State, Subject};
@@ -38,7 +38,6 @@ pub trait MemberPort: Send + Sync {
     fn replica(&self) -> &Arc<Replica>;
     fn report(&self) -> MemberReport;
     fn pace(&self) -> &Pace;
-    fn lane_marks(&self) -> &LaneMarks;
     fn unused_lanes(&self) -> &UnusedLanes;
     fn drains(&self) -> &DrainBoard;
     fn retries(&self) -> &Arc<Retries>;
@@ -77,6 +76,9 @@ pub trait MemberPort: Send + Sync {
     fn vacate_lane<'a>(&'a self, name: &'a str, missed: MissedDeletion) -> Outcome<'a, ()>;
     /// Ends the isolation of a deleted lane whose name this broker group uses in another way.
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()>;
+    /// Stores the present offsets of the lanes, from which [`Self::vacate_lane`] hands their messages back. Earlier marks stay.
+    fn mark_lanes(&self) -> Outcome<'_, ()>;
+    fn unmark_lanes(&self) -> Outcome<'_, ()>;
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()>;
     fn release_readers<'a>(

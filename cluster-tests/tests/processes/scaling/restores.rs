@@ -335,7 +335,8 @@ fn base_group_gets_what_a_successor_of_its_canary_has_read_on_a_broker_group_tha
     wait_until("the successor's read", || {
         cluster.run(4, &format!("receive Sales --group trial --namesrv {own}")).1.contains("real")
     });
-    cluster.start(&FOUNDERS);
+    cluster.kill(4);
+    cluster.start(&[1, 2, 3, 4]);
     wait_until("the deferred message", || {
         cluster.run(1, "group show ledger").0 == 0 && cluster.json(1, "group show ledger")["deferred"] == 1
     });

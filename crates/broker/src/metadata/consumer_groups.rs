@@ -11,7 +11,6 @@ use super::drain_board::DrainBoard;
 use super::dynamic_config::DynamicConfigStore;
 use super::entries::{add_entry, put_entry};
 use super::group_change::GroupChange;
-use super::lane_marks::LaneMarks;
 use super::lanes::{LaneChecks, store_lane};
 use super::topics::TopicRegistry;
 use super::unused_lanes::UnusedLanes;
@@ -35,7 +34,6 @@ pub struct ConsumerGroupRegistry {
     pub(super) topics: Arc<TopicRegistry>,
     lanes: LaneChecks,
     pub unused_lanes: UnusedLanes,
-    pub lane_marks: LaneMarks,
     pub drains: DrainBoard,
     /// The lanes of other broker groups of which this member has warned that their names are taken here.
     pub(super) refused_lanes: Mutex<BTreeSet<String>>,
@@ -56,7 +54,6 @@ impl ConsumerGroupRegistry {
             topics,
             lanes,
             unused_lanes: UnusedLanes::default(),
-            lane_marks: LaneMarks::default(),
             drains: DrainBoard::default(),
             refused_lanes: Mutex::default(),
             turn: tokio::sync::Mutex::new(()),

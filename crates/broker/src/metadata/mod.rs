@@ -13,7 +13,6 @@
 //! | `entries` | adds entries to a table that has a limit |
 //! | [`dynamic_config`], [`setting_format`] | settings that operators change at run time; their notations |
 //! | `lanes`, `unused_lanes` | the rules for creating and changing lanes; those without consumers |
-//! | `lane_marks` | how far the lanes had come when the broker group lost touch with the cluster |
 //! | `isolation` | the entries that keep the messages of isolated lanes from their base groups |
 //! | `drain_board` | the progress of drains on all broker groups |
 //! | [`rocketmq_limits`] | RocketMQ's narrower limits, which a setting applies |
@@ -26,7 +25,6 @@ mod entries;
 mod group_change;
 mod inheritance;
 mod isolation;
-mod lane_marks;
 mod lanes;
 mod request_modes;
 pub mod rocketmq_limits;
@@ -42,7 +40,6 @@ pub use drain_board::{DrainBoard, DrainProgress};
 pub use group_change::GroupChange;
 pub use inheritance::{Definition, OWN_SETTINGS};
 pub(crate) use isolation::{isolation_after_deletion, put_isolation, remove_isolation};
-pub use lane_marks::LaneMarks;
 pub(crate) use lanes::LaneChecks;
 pub use lanes::check_lane_rule;
 pub use request_modes::RequestModeChange;

@@ -454,6 +454,20 @@ fn changes() -> Vec<(&'static str, Change)> {
             }))),
         ),
         (
+            "lane mark added",
+            change::<LaneMarks>(NamedCommand::Add { value: LaneMark::completing("l"), max: 9 }),
+        ),
+        ("lane mark deleted", change::<LaneMarks>(NamedCommand::Delete { name: "l".into() })),
+        (
+            "lane mark put",
+            change::<LaneMarks>(NamedCommand::Put(LaneMark::of_commit(&OffsetCommit {
+                group: "l".into(),
+                topic: "t".into(),
+                queue_id: 3,
+                offset: 7,
+            }))),
+        ),
+        (
             "level recall added",
             change::<LevelRecalls>(NamedCommand::Add { value: LevelRecall::new(3, 7), max: 9 }),
         ),
@@ -717,7 +731,7 @@ fn golden_file_contains_every_kind_of_command() {
     assert_eq!(of_tables, expected);
     assert_eq!(
         expected.iter().filter(|(_, kinds)| *kinds > 1).count(),
-        35,
+        36,
         "the decoder's words have changed"
     );
     let images = || tables.capture_images()().unwrap().iter().map(|image| image.table).collect::<Vec<_>>();

@@ -18,7 +18,7 @@ use super::checks::{is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
 use super::seeding::{give_lanes, introduce, seed};
-use crate::brokers::Brokers;
+use crate::brokers::{Brokers, Directory};
 use crate::call::{Call, Cursor, RecordQuery, Recorded};
 use crate::cluster_groups::ClusterGroups;
 use crate::level9;
@@ -109,7 +109,7 @@ impl Reconciler<'_> {
         member.replica().set_reconciled(
             applied.is_ok() && (has_heard || first_group == member.name() || member.is_copy()),
         );
-        self.update_lane_marks(&peers, began, applied.is_ok());
+        self.update_lane_marks(began).await?;
         self.note_merges(&peers).await?;
         if applied.is_ok() && (has_heard || first_group == member.name()) {
             self.give_lanes_to_separate_groups(&peers, began, searches).await;
@@ -128,7 +128,6 @@ impl Reconciler<'_> {
     /// deletions are up to date, as far as the others have answered. Slow commits of its own do not count as their silence.
     pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
         let Self { brokers, member, memory } = self;
-        member.lane_marks().set(member.state());
         let recorder = member.recorder();
         if recorder.enter(recorder.next_version()).await.is_err() {
             return false;
@@ -153,21 +152,31 @@ impl Reconciler<'_> {
             let mut pending = stored.pending.iter().filter_map(|number| stored.set.get(*number));
             pending.any(|record| record.subject.kind == SubjectKind::Group || is_deletion(record))
         });
-        has_merged && (!is_behind || self.apply_pending().await.is_ok())
+        has_merged
+            && (!is_behind || self.apply_pending().await.is_ok())
+            && (!self.may_miss_deletions(returned_at) || member.mark_lanes().await.is_ok())
     }
 
-    /// The first broker group and the separately founded ones can delete a lane. The marks stay while one of them is silent.
-    fn update_lane_marks(&self, peers: &Peers<'_>, round_began: Instant, has_applied: bool) {
-        let Self { member, memory, .. } = self;
+    /// Returns true if a broker group that can delete a lane has been silent since some time. These are the first broker group and
+    /// the separately founded ones.
+    fn may_miss_deletions(&self, since: Instant) -> bool {
+        let Self { brokers, member, memory } = self;
+        let peers = Peers::listed_in(brokers, Directory::default());
         let is_silent = |name: &String| {
             name != member.name()
                 && !peers.cluster_groups.followers.contains(name)
-                && memory.peers.lock().get(name).is_none_or(|peer| peer.heard_at < Some(round_began))
+                && memory.peers.lock().get(name).is_none_or(|peer| peer.heard_at < Some(since))
         };
-        if member.records(|set| peers.expected(set)).iter().any(is_silent) {
-            member.lane_marks().set(member.state());
-        } else if has_applied && member.state().records.read(|stored| stored.pending.is_empty()) {
-            member.lane_marks().clear();
+        member.records(|set| peers.expected(set)).iter().any(is_silent)
+    }
+
+    async fn update_lane_marks(&self, round_began: Instant) -> Result<(), Problem> {
+        if self.may_miss_deletions(round_began) {
+            self.member.mark_lanes().await
+        } else if self.member.state().records.read(|stored| stored.pending.is_empty()) {
+            self.member.unmark_lanes().await
+        } else {
+            Ok(())
         }
     }
 

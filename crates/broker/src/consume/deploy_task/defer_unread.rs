@@ -5,7 +5,6 @@
 //! `release.rs` then delivers them to a member that subscribes. So it does not matter whether that member has passed these
 //! messages already.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -72,21 +71,19 @@ pub(super) async fn defer_unread<C: Connection>(
     Ok(has_more)
 }
 
-/// Defers the messages of a deleted lane that have been read under its name since its [mark](crate::metadata::LaneMarks).
+/// Defers the messages of a deleted lane that have been read under its name since its [mark](crate::state::LaneMark).
 pub(super) async fn defer_since_mark<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
 ) -> Result<(), Error> {
     let state = parts.replica.state();
-    let Some(marks) = state.lanes.lane_set_of(lane).and(parts.groups.lane_marks.of_lane(lane)) else {
+    if state.lanes.lane_set_of(lane).is_none() || !state.lane_marks.is_marked(lane) {
         return Ok(());
-    };
-    let marks: BTreeMap<_, _> =
-        marks.iter().map(|mark| ((&mark.topic, mark.queue_id), mark.offset)).collect();
+    }
     for topic in topics_of(parts.replica, lane).into_iter().filter(|topic| *topic != dlq_topic(lane)) {
         for queue in parts.retries.queues_of(lane, &topic) {
-            let mark = marks.get(&(&topic, queue.queue_id)).copied();
+            let mark = state.lane_marks.offset_in(&queue);
             let queues = parts.queues.clone();
             let PopQueue { group, topic, queue_id } = queue.clone();
             let start = move |_: &Replica| mark.or_else(|| queues.lane_start(&group, &topic, queue_id));

@@ -9,7 +9,7 @@ use raftmq_api::{Problem, ProblemKind, Request, tr};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, LaneMarks, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, RoutePhase, Stage, Subject, perm};
@@ -54,10 +54,6 @@ impl MemberPort for LocalMember {
 
     fn pace(&self) -> &Pace {
         self.broker().pace()
-    }
-
-    fn lane_marks(&self) -> &LaneMarks {
-        &self.broker().consumer_groups().lane_marks
     }
 
     fn unused_lanes(&self) -> &UnusedLanes {
@@ -165,6 +161,14 @@ impl MemberPort for LocalMember {
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()> {
         let groups = self.broker().consumer_groups();
         Box::pin(async move { groups.forget_refused_lane(name, deleted_ms).await.map_err(problem_of) })
+    }
+
+    fn mark_lanes(&self) -> Outcome<'_, ()> {
+        Box::pin(async move { self.broker().mark_lanes().await.map_err(problem_of) })
+    }
+
+    fn unmark_lanes(&self) -> Outcome<'_, ()> {
+        Box::pin(async move { self.broker().unmark_lanes().await.map_err(problem_of) })
     }
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()> {
