@@ -464,6 +464,8 @@ fn isolation_follows_a_lane_whose_name_is_taken_on_a_separate_broker_group() {
     // The ordinary consumer group refuses these changes.
     cluster.run(1, "group change trial --lane-rule stage>0");
     assert!(!reaches_ledger(&cluster, "stage=1") && reaches_ledger(&cluster, "env=1"));
+    cluster.succeed(1, "group change trial --lane-rule zone>0 --broker broker-a");
+    assert!(!reaches_ledger(&cluster, "zone=1"));
     stop(cluster.processes.remove(&4).unwrap());
     cluster.run(1, "group change trial --lane-rule site>0");
     let name_servers = cluster.name_servers();

@@ -84,6 +84,14 @@ impl Reconcilers {
     }
 }
 
+fn changed_group(request: &Request) -> Option<String> {
+    match request {
+        Request::ChangeGroup(change) => Some(change.group.clone()),
+        Request::DeleteGroup(deletion) => Some(deletion.group.clone()),
+        _ => None,
+    }
+}
+
 impl Reconciler<'_> {
     pub(crate) async fn take_round(&self) -> Result<(), Problem> {
         let Self { brokers, member, memory } = self;
@@ -370,6 +378,25 @@ impl Reconciler<'_> {
         Ok(())
     }
 
+    /// Tells the broker groups that have refused a lane of its change, before the operator gets the answer. A slow one
+    /// hears of it in a later round.
+    async fn offer_changed_lane(&self, turn: &MutexGuard<'_, Applier>, lane: Option<String>) {
+        let Some(lane) = lane else { return };
+        let own = self.member.name();
+        let refusers: Vec<_> = self.member.records(|set| {
+            let has_refused = |peer: &String| {
+                roster::refused_lanes(set, own, peer).is_some_and(|lanes| lanes.contains(&lane))
+            };
+            roster::names(set).into_iter().filter(has_refused).collect()
+        });
+        if !refusers.is_empty() {
+            let peers = Peers::find(self.brokers).await;
+            let due = refusers.iter().filter(|peer| self.repeats_offer(&peers, peer));
+            let offers = Vec::from_iter(due.map(|peer| Box::pin(self.offer_lanes(turn, &peers, peer))));
+            let _ = timeout(MERGE_PATIENCE, join_all(offers)).await;
+        }
+    }
+
     /// Asks for the present rules of the lanes that this broker group has refused. Returns true once it has them.
     async fn ask_for_refused_lanes(&self, peers: &Peers<'_>) -> bool {
         let member = self.member;
@@ -460,6 +487,7 @@ impl Reconciler<'_> {
         recorder.note(entries).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
         let brokers_of = |peers: &Peers<'_>| &(&member.records(|set| peers.known(set)) | &listed) - &except;
         let names = brokers_of(&peers);
+        let changed_group = changed_group(&request);
         let (result, mut records) = match Values::of_any(&request, recorder.now_ms(), &*brokers.node.settings)
         {
             Some(values) => {
@@ -470,11 +498,7 @@ impl Reconciler<'_> {
         if result.as_ref().is_err_and(is_temporary) {
             return result.map(|_| None);
         }
-        if records.first().is_some_and(|record| record.subject.kind == SubjectKind::Group) {
-            for name in Vec::from_iter(peers.listed().filter(|name| self.repeats_offer(&peers, name))) {
-                let _ = self.offer_lanes(&applier, &peers, name).await;
-            }
-        }
+        self.offer_changed_lane(&applier, changed_group).await;
         // A broker group that was founded meanwhile may have copied the users before this change.
         if records.first().is_some_and(|record| is_of_users(&record.subject)) {
             let scope = Scope::among(&(&brokers_of(&Peers::find(brokers).await) - &names));
@@ -583,9 +607,11 @@ impl Reconciler<'_> {
         if values.is_none() || !self.member.knows_others() {
             return self.member.act(request, Reach::Own).await;
         }
-        let _turn = self.memory.turn.lock().await;
+        let turn = self.memory.turn.lock().await;
+        let changed_group = changed_group(&request);
         let output = self.member.act(request, Reach::Own).await?;
         recorder.note_override(values).await;
+        self.offer_changed_lane(&turn, changed_group).await;
         Ok(output)
     }
 }
