@@ -113,11 +113,12 @@ impl Ledger {
             }
             // An open transaction would keep the other programs' segments from expiring.
             Step::Send { kind: kind @ SendKind::Transaction, .. } => *kind = SendKind::Plain,
-            // The API would use all brokers of the cluster.
-            Step::Send { via: via @ Via::Api, .. } | Step::PutTopic { via: via @ Via::Api, .. } => {
-                *via = Via::Remoting;
-            }
             _ => {}
+        }
+        // The API would use all brokers of the cluster.
+        if let Step::Send { via: via @ Via::Api, .. } | Step::PutTopic { via: via @ Via::Api, .. } = &mut step
+        {
+            *via = Via::Remoting;
         }
         tracing::info!("{step:?}");
         let is_answered = Box::pin(actors.execute(step.clone())).await.is_ok();
