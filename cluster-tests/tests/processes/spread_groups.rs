@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use raftmq_client::{Client, ClientConfig, Message, Producer, TopicConfig};
 use raftmq_cluster_tests::harness::{Group, GroupOptions};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::TIMEOUT;
 
@@ -129,8 +130,8 @@ async fn failed_member_start_is_retried_without_effect_on_other_groups() {
     // Put the CommitLog directories back. The nodes keep trying to start their failed members, and now succeed.
     for failing_member in failing_members {
         let log_path = log_path(&nodes, failing_member);
-        std::fs::remove_file(&log_path).unwrap();
-        std::fs::rename(log_path.with_extension("away"), &log_path).unwrap();
+        // A start between a removal and a rename would create a new directory.
+        renameat_with(CWD, log_path.with_extension("away"), CWD, &log_path, RenameFlags::EXCHANGE).unwrap();
     }
     let all_are_ready = |nodes: &Group| {
         failing_members
