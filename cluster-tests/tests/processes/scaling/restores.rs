@@ -278,14 +278,18 @@ fn with_backlog_of_a_canary() -> Cluster {
     cluster
 }
 
-/// Gives the canary's name to a test lane while broker-b is down. Returns what the base group then receives.
-fn replace_canary_during_outage(cluster: &mut Cluster) -> String {
+fn stop_broker_b_and_delete_trial(cluster: &mut Cluster) {
     cluster.kill(4);
     cluster.run(1, "group change trial --end-lane --yes");
     wait_until("the deletion", || {
         cluster.run(1, "group delete trial --yes");
         !cluster.succeed(1, "group list").contains("trial")
     });
+}
+
+/// Gives the canary's name to a test lane while broker-b is down. Returns what the base group then receives.
+fn replace_canary_during_outage(cluster: &mut Cluster) -> String {
+    stop_broker_b_and_delete_trial(cluster);
     cluster.run(1, "group create trial --lane-of ledger --lane-rule env>0");
     cluster.start(&[4]);
     wait_until("the send", || cluster.run(1, "send Sales fake --property env=1").0 == 0);
@@ -322,12 +326,7 @@ fn base_group_that_has_not_passed_the_backlog_of_a_deleted_canary_reads_it_from_
 fn base_group_gets_what_a_successor_of_its_canary_has_read_on_a_broker_group_that_had_missed_the_deletion() {
     let mut cluster = with_backlog_of_a_canary();
     assert!(!cluster.succeed(1, "receive Sales --group ledger").contains("real"));
-    cluster.kill(4);
-    cluster.run(1, "group change trial --end-lane --yes");
-    wait_until("the deletion", || {
-        cluster.run(1, "group delete trial --yes");
-        !cluster.succeed(1, "group list").contains("trial")
-    });
+    stop_broker_b_and_delete_trial(&mut cluster);
     cluster.run(1, "group create trial");
     FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
     cluster.spawn(4, &format!("--join-cluster {}", cluster.address(1, PortKind::Admin)));
@@ -486,8 +485,8 @@ fn ended_lane_takes_no_consumer_group_over_and_its_isolation_ends_with_its_delet
     let cluster = with_taken_lane_name();
     cluster.run(1, "group change trial --end-lane --yes");
     assert!(cluster.succeed(1, "receive Sales --group trial").contains("backlog"));
-    // Any change of a consumer group repeats the offer of the lane.
-    cluster.succeed(1, "group create other");
+    // This command offers the lane again before it answers.
+    cluster.succeed(1, "group change trial --max-retries 16 --broker broker-a");
     assert!(!reaches_ledger(&cluster, "env=1"));
     assert!(cluster.succeed(1, "receive Sales --group trial").contains("real"));
     wait_until("the deletion", || cluster.run(1, "group delete trial --broker broker-a --yes").0 == 0);

@@ -85,9 +85,8 @@ pub(crate) fn has_merged_since(set: &RecordSet, broker: &str, peer: &str, since:
     newest_since(set, broker, &format!("{MERGED_PREFIX}{peer}"), since).is_some()
 }
 
-fn newest_since<'a>(set: &'a RecordSet, broker: &str, field: &str, since: u64) -> Option<&'a Record> {
-    let records = set.of_subject(&SubjectKind::Broker.named(broker)).map(|(_, record)| &**record);
-    records.filter(|record| record.field == field && record.version >= since).max()
+fn newest_since<'a>(set: &'a RecordSet, broker: &str, field: &'a str, since: u64) -> Option<&'a Record> {
+    set.of_field(&SubjectKind::Broker.named(broker), field).filter(|record| record.version >= since).max()
 }
 
 /// Returns the record which says that a broker group has offered its lanes to `peer`, which was founded separately.
@@ -98,7 +97,8 @@ pub(crate) fn lanes_offered(broker: &str, version: u64, peer: &str, refused: &BT
 
 /// Returns the lanes of a broker group that `peer` has refused, or `None` if it has not been offered them yet.
 pub(crate) fn refused_lanes(set: &RecordSet, broker: &str, peer: &str) -> Option<BTreeSet<String>> {
-    let offer = newest_since(set, broker, &format!("{LANES_PREFIX}{peer}"), generation_start(set, peer))?;
+    let field = format!("{LANES_PREFIX}{peer}");
+    let offer = newest_since(set, broker, &field, generation_start(set, peer))?;
     Some(String::from_utf8_lossy(&offer.value).split_whitespace().map(str::to_owned).collect())
 }
 
