@@ -4,6 +4,7 @@ mod consumers;
 mod endpoints;
 mod metadata;
 mod restores;
+mod separate;
 mod unread;
 mod upgrade;
 
@@ -15,7 +16,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use raftmq_cluster_tests::attack::{encode_request, read_some};
+use raftmq_cluster_tests::attack::{call_over, encode_request, read_some};
 use raftmq_cluster_tests::harness::{PortBlock, PortKind, ProcessGroupGuard};
 use raftmq_cluster_tests::readback::read_back;
 use raftmq_cluster_tests::workload::Workload;

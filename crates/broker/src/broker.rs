@@ -8,7 +8,7 @@
 //! | `spreading` | the stored queues that topics have on all broker groups |
 //! | `other_consumers` | what broker groups tell each other about their consumers |
 //! | `lane_sets` | reports on a base group together with its lanes |
-//! | `lane_marks` | keeps the offsets of lanes while their deletion could be missed |
+//! | `lane_checkpoints` | keeps the offsets of lanes while their deletion could be missed |
 //! | `tasks` | the background tasks |
 //! | [`report`] | a report on a consumer group |
 
@@ -17,7 +17,7 @@ mod broadcast_places;
 mod broadcast_starts;
 mod consuming;
 mod deploying;
-mod lane_marks;
+mod lane_checkpoints;
 mod lane_sets;
 mod messages;
 mod metadata;

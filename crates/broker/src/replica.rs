@@ -92,7 +92,7 @@ impl Replica {
         self.reconciled_term.load(Ordering::Relaxed) != self.role.borrow().term && self.knows_other_groups()
     }
 
-    pub(crate) fn knows_other_groups(&self) -> bool {
+    pub fn knows_other_groups(&self) -> bool {
         self.state.records.read(|stored| {
             let mut names = stored.set.of_kind(SubjectKind::Broker).map(|record| &record.subject.name);
             names.next().is_some_and(|first| names.any(|name| name != first))
@@ -116,7 +116,7 @@ impl Replica {
 
     /// Returns true while this member leads a broker group that was away, and may not know the cluster's lanes and readers.
     pub fn is_returning(&self) -> bool {
-        self.away_since().is_some() && self.is_serving_leader() && self.knows_other_groups()
+        self.away_since().is_some() && self.is_serving_leader()
     }
 
     pub async fn wait_for_return(&self) {

@@ -24,7 +24,9 @@ pub(crate) async fn start_single_member(dir: &Path) -> Arc<Replica> {
     let endpoint = endpoint(&config, World::system());
     let group = Group::start(config, state.tables(), &endpoint).await.unwrap();
     group.watch_role().wait_for(|role| role.ready).await.unwrap();
-    Arc::new(Replica::new(group, state, None, World::system().threads))
+    let replica = Replica::new(group, state, None, World::system().threads);
+    replica.set_away(false);
+    Arc::new(replica)
 }
 
 /// Opens a store with the broker's ConsumeQueues and indexes, then commits and dispatches everything in it.

@@ -8,7 +8,7 @@ use raftmq_api::{
 };
 use raftmq_broker::ReaderDigests;
 use raftmq_broker::counters::tasks::Stall;
-use raftmq_broker::metadata::Definition;
+use raftmq_broker::metadata::{Definition, OfferedLane};
 use raftmq_broker::state::{HandoverCommand, JournalEntry, Record, Reshaping, Spread, Stage, Topic};
 use raftmq_message::kv::Namespaces;
 use raftmq_message::matched_texts::{EARLIER_RELEASE, OUTCOME_FIELD, is_outcome_unknown};
@@ -150,8 +150,12 @@ pub enum Call {
         topic: String,
         records: Vec<String>,
     },
-    /// Adds the definitions that a new broker group lacks. The answer names the lanes that it has refused.
+    /// Adds the definitions that a new broker group lacks.
     Inherit(Vec<Definition>),
+    /// Gives lanes to a broker group that was founded separately. The answer names those that it has refused.
+    OfferLanes(LaneOffer),
+    /// Asks the leader for the names of those lanes that it could not take.
+    LaneConflicts(Vec<OfferedLane>),
     ChangeKv {
         namespace: String,
         key: String,
@@ -183,6 +187,7 @@ impl Call {
             Self::BeginHandover(_) | Self::Adopt { .. } | Self::ConfirmHandoverBatch(_) => Some("HandOver"),
             Self::TakeStrays { .. } => Some("TakeRetries"),
             Self::Inherit(_) => Some("Inherit"),
+            Self::OfferLanes(_) => Some("OfferLanes"),
             Self::ChangeKv { .. } => Some("ChangeKv"),
             _ => None,
         }
@@ -218,6 +223,7 @@ impl Call {
             | Self::Remains
             | Self::Followed
             | Self::UsedLanes
+            | Self::LaneConflicts(_)
             | Self::Consumers(_)
             | Self::Behind
             | Self::Demands
@@ -313,6 +319,16 @@ impl Answer {
             _ => ProblemKind::Unavailable.with(remark),
         }
     }
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum LaneOffer {
+    Present(Vec<OfferedLane>),
+    /// These lanes, which the receiver has refused, exist no more.
+    Deleted {
+        names: Vec<String>,
+        time_ms: i64,
+    },
 }
 
 /// A place in the records of one broker group.

@@ -88,6 +88,9 @@ impl Cluster {
             Call::Reconcile { writer, records } => {
                 Box::pin(reconciler().reconcile(&writer, records)).await.map(|result| json!(result))
             }
+            Call::OfferLanes(offer) => {
+                Box::pin(reconciler().receive_lanes(offer)).await.map(|refused| json!(refused))
+            }
             Call::Operation(request) if request.effect().is_some() => {
                 Box::pin(reconciler().act_alone(*request)).await
             }

@@ -10,7 +10,7 @@ use raftmq_api::{Problem, Request};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, OfferedLane, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, Journal, RecordSet, RoutePhase, Stage, State, Subject};
@@ -74,11 +74,13 @@ pub trait MemberPort: Send + Sync {
     fn is_in_use(&self, subject: Subject, since_ms: i64) -> Outcome<'_, bool>;
     /// Deletes an ended lane at once, and gives its messages to its base group.
     fn vacate_lane<'a>(&'a self, name: &'a str, missed: MissedDeletion) -> Outcome<'a, ()>;
+    /// Returns false if this broker group refuses the lane.
+    fn take_lane(&self, lane: OfferedLane, conflicts_elsewhere: bool) -> Outcome<'_, bool>;
     /// Ends the isolation of a deleted lane whose name this broker group uses in another way.
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()>;
-    /// Stores the present offsets of the lanes, from which [`Self::vacate_lane`] hands their messages back. Earlier marks stay.
-    fn mark_lanes(&self) -> Outcome<'_, ()>;
-    fn unmark_lanes(&self) -> Outcome<'_, ()>;
+    /// Stores the present offsets of the lanes, from which [`Self::vacate_lane`] hands their messages back. Earlier ones stay.
+    fn store_lane_checkpoints(&self) -> Outcome<'_, ()>;
+    fn remove_lane_checkpoints(&self) -> Outcome<'_, ()>;
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()>;
     fn release_readers<'a>(

@@ -147,6 +147,33 @@ fn canary_that_has_taken_the_name_of_an_isolated_lane_gets_no_test_message_on_a_
 }
 
 #[test]
+fn tool_cannot_isolate_a_reused_name_while_a_broker_group_is_away() {
+    let mut cluster = with_older_backup();
+    for command in ["group create ledger", "group create trial", "group delete trial --yes"] {
+        cluster.succeed(1, command);
+    }
+    let port = cluster.client_address(1, 10_911);
+    let put = |name: &str, attributes: Value| {
+        let body = json!({ "groupName": name, "attributes": attributes }).to_string();
+        let put = encode_request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, &json!({}), body.as_bytes());
+        call_over(&mut TcpStream::connect(port).unwrap(), &put, TIMEOUT).unwrap()
+    };
+    let isolate = |name: &str| put(name, json!({ "+lane.isolated": "true" }));
+    for name in ["trial", "unused"] {
+        cluster.succeed(1, &format!("group create {name} --lane-of ledger --lane-rule env>0"));
+    }
+    cluster.kill(4);
+    // broker-a needs a moment to notice the silence.
+    wait_until("the refusal", || {
+        put("trial", json!({ "+lane.isolated": "false" })).code == 0
+            && isolate("trial").remark.is_some_and(|remark| remark.contains("broker-b does not answer"))
+    });
+    wait_until("the isolation of a new name", || isolate("unused").code == 0);
+    cluster.start(&[4]);
+    wait_until("the isolation", || isolate("trial").code == 0);
+}
+
+#[test]
 fn isolated_lane_with_a_reused_name_takes_another_expression_while_a_broker_group_is_away() {
     let mut cluster = with_older_backup();
     for command in [
@@ -338,173 +365,6 @@ fn base_group_gets_what_a_successor_of_its_canary_has_read_on_a_broker_group_tha
     cluster.start(&[1, 2, 3, 4]);
     wait_until("the deferred message", || {
         cluster.run(1, "group show ledger").0 == 0 && cluster.json(1, "group show ledger")["deferred"] == 1
-    });
-}
-
-/// Returns a cluster in which "ledger" has the isolated lane "trial".
-fn with_isolated_lane() -> Cluster {
-    let mut cluster = Cluster::new();
-    cluster.start(&FOUNDERS);
-    cluster.succeed(1, "group create ledger");
-    cluster
-        .succeed(1, "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true");
-    cluster
-}
-
-/// Founds broker-x on node 4, which finds the others only if it registers with their name servers.
-fn found_separately(cluster: &mut Cluster, name_servers: &str) {
-    let raft = cluster.address(4, PortKind::Raft);
-    cluster.spawn(
-        4,
-        &format!(
-            "--found --broker-name broker-x --peers 4={raft} --namesrv {name_servers} --segment-size 1MiB"
-        ),
-    );
-}
-
-fn check_lane_in_sales(cluster: &Cluster) {
-    for command in ["send Sales fake --property env=1", "send Sales real"] {
-        cluster.succeed(1, command);
-    }
-    for (group, own, other) in [("ledger", "real", "fake"), ("trial", "fake", "real")] {
-        let received = cluster.succeed(1, &format!("receive Sales --group {group}"));
-        assert!(received.contains(own) && !received.contains(other), "{group}: {received}");
-    }
-}
-
-#[test]
-fn separately_founded_broker_group_gets_the_lanes_from_before_its_time() {
-    let mut cluster = with_isolated_lane();
-    let name_servers = cluster.name_servers();
-    found_separately(&mut cluster, &name_servers);
-    wait_until("the lane", || {
-        cluster.json(1, "group show trial")["brokers"] == json!(["broker-a", "broker-x"])
-    });
-    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-x");
-    check_lane_in_sales(&cluster);
-}
-
-#[test]
-fn consumer_group_that_has_read_on_a_separately_founded_broker_group_becomes_the_lane_of_its_name() {
-    let mut cluster = with_isolated_lane();
-    cluster.succeed(1, "group create behind --lane-of ledger --lane-rule env<0");
-    cluster.succeed(1, "group create unrelated --lane-of ledger --lane-rule env<0");
-    let own = cluster.address(4, PortKind::NameServer).to_string();
-    found_separately(&mut cluster, &own);
-    cluster.wait_until_ready(4);
-    for (group, topic) in [("behind", "Sales"), ("ledger", "Sales"), ("unrelated", "Stock")] {
-        cluster.succeed(4, &format!("send {topic} before-{group}"));
-        assert!(cluster.succeed(4, &format!("receive {topic} --group {group}")).contains("before"));
-    }
-    assert!(cluster.succeed(4, "receive Sales --group trial").contains("before-ledger"));
-    stop(cluster.processes.remove(&4).unwrap());
-    let name_servers = cluster.name_servers();
-    found_separately(&mut cluster, &name_servers);
-    wait_until("the warning", || {
-        let log = fs::read_to_string(cluster.folder.path("n4.log")).unwrap();
-        log.lines().any(|line| line.contains("setting-differs") && line.contains("unrelated"))
-    });
-    wait_until("the route", || cluster.run(1, "topic show Sales").0 == 0);
-    check_lane_in_sales(&cluster);
-    // As lanes, these groups would not have got their messages.
-    cluster.succeed(1, "send Stock owed");
-    assert!(cluster.succeed(1, "receive Stock --group unrelated").contains("owed"));
-    assert!(cluster.succeed(1, "receive Sales --group behind").contains("before-ledger"));
-}
-
-/// Returns a cluster that broker-x has joined, on which the ordinary consumer group "trial" has a backlog in "Sales".
-fn with_taken_lane_name() -> Cluster {
-    let mut cluster = with_isolated_lane();
-    let own = cluster.address(4, PortKind::NameServer).to_string();
-    found_separately(&mut cluster, &own);
-    cluster.wait_until_ready(4);
-    for command in [
-        "topic create Sales --queues 1",
-        "send Sales first",
-        "receive Sales --group trial",
-        "send Sales backlog",
-        "receive Sales --group ledger",
-    ] {
-        cluster.succeed(4, command);
-    }
-    stop(cluster.processes.remove(&4).unwrap());
-    let name_servers = cluster.name_servers();
-    found_separately(&mut cluster, &name_servers);
-    wait_until("the warning", || {
-        fs::read_to_string(cluster.folder.path("n4.log")).unwrap().contains("setting-differs")
-    });
-    wait_until("the route", || cluster.run(1, "topic show Sales").0 == 0);
-    cluster
-}
-
-/// Returns true if the base group gets a new message with this property.
-fn reaches_ledger(cluster: &Cluster, property: &str) -> bool {
-    cluster.succeed(1, &format!("send Sales probe --property {property}"));
-    cluster.succeed(1, "send Sales real");
-    let received = cluster.succeed(1, "receive Sales --group ledger");
-    assert!(received.contains("real"), "{received}");
-    received.contains("probe")
-}
-
-#[test]
-fn lane_whose_name_is_taken_on_a_separate_broker_group_is_isolated_there_and_takes_over_after_the_backlog() {
-    let cluster = with_taken_lane_name();
-    assert!(!reaches_ledger(&cluster, "env=1"));
-    let received = cluster.succeed(1, "receive Sales --group trial");
-    assert!(received.contains("backlog") && received.contains("probe"), "{received}");
-    // An ordinary consumer group refuses this change.
-    wait_until("the lane", || cluster.run(1, "group change trial --lane-rule env>0").0 == 0);
-    check_lane_in_sales(&cluster);
-}
-
-#[test]
-fn isolation_follows_a_lane_whose_name_is_taken_on_a_separate_broker_group() {
-    let mut cluster = with_taken_lane_name();
-    // The ordinary consumer group refuses these changes.
-    cluster.run(1, "group change trial --lane-rule stage>0");
-    assert!(!reaches_ledger(&cluster, "stage=1") && reaches_ledger(&cluster, "env=1"));
-    cluster.succeed(1, "group change trial --lane-rule zone>0 --broker broker-a");
-    assert!(!reaches_ledger(&cluster, "zone=1"));
-    stop(cluster.processes.remove(&4).unwrap());
-    cluster.run(1, "group change trial --lane-rule site>0");
-    let name_servers = cluster.name_servers();
-    found_separately(&mut cluster, &name_servers);
-    wait_until("the send", || cluster.run(1, "send Sales probe --property site=1").0 == 0);
-    assert!(!reaches_ledger(&cluster, "site=1"));
-    cluster.run(1, "group change trial --end-lane --yes");
-    assert!(!reaches_ledger(&cluster, "site=1"));
-    wait_until("the deletion", || cluster.run(1, "group delete trial --yes").0 == 0);
-    assert!(reaches_ledger(&cluster, "site=1"));
-    let received = cluster.succeed(1, "receive Sales --group trial");
-    assert!(received.contains("backlog") && !received.contains("first"), "{received}");
-}
-
-#[test]
-fn ended_lane_takes_no_consumer_group_over_and_its_isolation_ends_with_its_deletion_on_the_first_broker_group()
- {
-    let cluster = with_taken_lane_name();
-    cluster.run(1, "group change trial --end-lane --yes");
-    assert!(cluster.succeed(1, "receive Sales --group trial").contains("backlog"));
-    // This command offers the lane again before it answers.
-    cluster.succeed(1, "group change trial --max-retries 16 --broker broker-a");
-    assert!(!reaches_ledger(&cluster, "env=1"));
-    assert!(cluster.succeed(1, "receive Sales --group trial").contains("real"));
-    wait_until("the deletion", || cluster.run(1, "group delete trial --broker broker-a --yes").0 == 0);
-    wait_until("the end of the isolation", || reaches_ledger(&cluster, "env=1"));
-}
-
-#[test]
-fn deletion_of_a_topic_on_a_stopped_separate_broker_group_says_that_it_is_still_to_come() {
-    let mut cluster = Cluster::new();
-    cluster.start(&FOUNDERS);
-    let name_servers = cluster.name_servers();
-    found_separately(&mut cluster, &name_servers);
-    wait_until("the topic", || cluster.run(1, "topic create Orders --broker broker-x").0 == 0);
-    cluster.succeed(1, "group create ledger");
-    cluster.kill(4);
-    wait_until("the announcement", || {
-        let (status, text) = cluster.run(1, "topic delete Orders --yes");
-        status != 0 && text.contains("gets the change when it returns")
     });
 }
 

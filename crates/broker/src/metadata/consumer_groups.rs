@@ -64,7 +64,7 @@ impl ConsumerGroupRegistry {
         self.dynamic_config.current().tables.groups
     }
 
-    /// Creates a consumer group or changes it, as an operator or a tool asks.
+    /// Creates a consumer group or changes it, as an operator asks.
     ///
     /// # Errors
     /// The change breaks a rule or a limit, or this member is not the leader.
@@ -95,6 +95,17 @@ impl ConsumerGroupRegistry {
         }
         tracing::info!(group = group.name, "creating or changing a subscription group");
         self.put_group(group).await
+    }
+
+    /// Like [`Self::change_group`], for a tool that changes each broker group by itself, and leaves out those that it cannot reach.
+    ///
+    /// # Errors
+    /// As for [`Self::change_group`], or an absent broker group would get the change wrong.
+    pub async fn change_group_for_tool(&self, change: &GroupChange) -> Result<(), Error> {
+        let before = self.replica.state().groups.get(&change.name);
+        let after = change.apply(before.as_deref(), self.topics.queues_per_topic_max)?;
+        self.lanes.check_name_for_isolation(before.as_deref(), &after)?;
+        self.change_group(change).await
     }
 
     /// Checks that consumers may join a consumer group.

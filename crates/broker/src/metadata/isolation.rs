@@ -109,15 +109,16 @@ pub(crate) async fn put_isolation(
     if !state.isolations.has(isolation.name()) {
         check_room(state)?;
     }
-    write(leadership, &NamedCommand::Put(isolation)).await
+    write(leadership, Some(Change::new::<Isolations>(&NamedCommand::Put(isolation))?)).await
 }
 
 pub(crate) async fn remove_isolation(leadership: &Leadership, isolation: &Isolation) -> Result<(), Error> {
-    write(leadership, &removal(isolation)).await
+    write(leadership, Some(Change::new::<Isolations>(&removal(isolation))?)).await
 }
 
-async fn write(leadership: &Leadership, command: &NamedCommand<Isolation>) -> Result<(), Error> {
-    leadership.write(Entry::command::<Isolations>(Purpose::FreeingSpace, command)?).in_time().await.map(drop)
+pub(super) async fn write(leadership: &Leadership, change: Option<Change>) -> Result<(), Error> {
+    let Some(change) = change else { return Ok(()) };
+    leadership.write(Entry::Change(Purpose::FreeingSpace, change)).in_time().await.map(drop)
 }
 
 fn removal(isolation: &Isolation) -> NamedCommand<Isolation> {

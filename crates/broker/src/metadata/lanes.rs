@@ -15,7 +15,9 @@ use crate::leader::{Entry, Leadership};
 use crate::queue::filter::Filter;
 use crate::replica::Replica;
 use crate::state::delivery_attributes::{LANE_ENDED, LANE_SETTINGS, Lane};
-use crate::state::{GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule, Lanes, SubscriptionGroup};
+use crate::state::{
+    GroupCommand, Groups, LANE_RULES_KEPT, LaneCommand, LaneRule, Lanes, SubjectKind, SubscriptionGroup,
+};
 
 /// A base group can have this many lanes that have not ended.
 const LANES_PER_BASE_MAX: usize = 64;
@@ -103,6 +105,32 @@ impl LaneChecks {
         }
         check_lane_rule(name, lane.rule)?;
         [lane.base, name].into_iter().try_for_each(|group| self.check_consumers(group, lane.has_ended))
+    }
+
+    /// A broker group that has missed the deletion of a lane would store the messages of a new test under that lane's rule.
+    pub(super) fn check_name_for_isolation(
+        &self,
+        before: Option<&SubscriptionGroup>,
+        after: &SubscriptionGroup,
+    ) -> Result<(), Error> {
+        let state = self.replica.state();
+        let name = &after.name;
+        let is_isolated = |group: &SubscriptionGroup| group.lane().is_some_and(|lane| lane.is_isolated);
+        let was_deleted = || {
+            let subject = SubjectKind::Group.named(name);
+            state.records.read(|stored| stored.set.of_subject(&subject).any(|(_, record)| record.is_whole()))
+        };
+        if is_isolated(after)
+            && !before.is_some_and(is_isolated)
+            && let Some(broker) = state.awaited_readers.silent_broker()
+            && was_deleted()
+        {
+            return refusal(format!(
+                "cannot isolate the lane {name}, because {broker} does not answer, and may still have a deleted lane \
+                 with that name: try again when all broker groups are running"
+            ));
+        }
+        Ok(())
     }
 
     fn check_base(&self, name: &str, lane: Lane<'_>) -> Result<(), Error> {

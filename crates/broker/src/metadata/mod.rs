@@ -9,7 +9,7 @@
 //! | `topics`, `consumer_groups` | store these changes, and create what producers and consumers need |
 //! | `request_modes` | whether a consumer group pulls or pops a topic |
 //! | `system_topics` | what a new leader creates |
-//! | `inheritance` | what a new broker group takes from an existing one |
+//! | `inheritance`, `offered_lanes` | what a new broker group takes from an existing one, and a separately founded one from the others |
 //! | `entries` | adds entries to a table that has a limit |
 //! | [`dynamic_config`], [`setting_format`] | settings that operators change at run time; their notations |
 //! | `lanes`, `unused_lanes` | the rules for creating and changing lanes; those without consumers |
@@ -26,6 +26,7 @@ mod group_change;
 mod inheritance;
 mod isolation;
 mod lanes;
+mod offered_lanes;
 mod request_modes;
 pub mod rocketmq_limits;
 pub mod setting_format;
@@ -42,6 +43,7 @@ pub use inheritance::{Definition, OWN_SETTINGS};
 pub(crate) use isolation::{isolation_after_deletion, put_isolation, remove_isolation};
 pub(crate) use lanes::LaneChecks;
 pub use lanes::check_lane_rule;
+pub use offered_lanes::OfferedLane;
 pub use request_modes::RequestModeChange;
 pub(crate) use system_topics::SystemTopics;
 pub use topic_change::{PermissionChange, TopicChange};

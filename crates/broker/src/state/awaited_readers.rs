@@ -113,6 +113,11 @@ impl AwaitedReaders {
         self.since(ReaderKey::of_silent(broker))
     }
 
+    /// Returns one of the broker groups that have not reported their readers.
+    pub(crate) fn silent_broker(&self) -> Option<String> {
+        self.of_group("").first()?.key().broadcaster.map(str::to_owned)
+    }
+
     /// Returns the physical offset from which a reader may be owed messages that no report has named yet.
     pub(crate) fn unknown_since(&self) -> Option<u64> {
         self.of_group("").iter().map(|silent| silent.since).min()

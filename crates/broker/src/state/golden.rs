@@ -454,13 +454,13 @@ fn changes() -> Vec<(&'static str, Change)> {
             }))),
         ),
         (
-            "lane mark added",
-            change::<LaneMarks>(NamedCommand::Add { value: LaneMark::completing("l"), max: 9 }),
+            "lane checkpoint added",
+            change::<LaneCheckpoints>(NamedCommand::Add { value: LaneCheckpoint::completing("l"), max: 9 }),
         ),
-        ("lane mark deleted", change::<LaneMarks>(NamedCommand::Delete { name: "l".into() })),
+        ("lane checkpoint deleted", change::<LaneCheckpoints>(NamedCommand::Delete { name: "l".into() })),
         (
-            "lane mark put",
-            change::<LaneMarks>(NamedCommand::Put(LaneMark::of_commit(&OffsetCommit {
+            "lane checkpoint put",
+            change::<LaneCheckpoints>(NamedCommand::Put(LaneCheckpoint::of_commit(&OffsetCommit {
                 group: "l".into(),
                 topic: "t".into(),
                 queue_id: 3,

@@ -47,7 +47,7 @@
 //! | `Bypasses` | 42 | the offsets that base groups and lanes were given in topics that they do not read |
 //! | `Fences` | 43 | the rules of forgotten lanes, in topics that their lane sets have yet to read |
 //! | `Isolations` | 44 | the expressions whose messages only isolated lanes may get |
-//! | `LaneMarks` | 45 | the offsets of lanes from the time when the broker group lost touch with the cluster |
+//! | `LaneCheckpoints` | 45 | the offsets of lanes from the time when the broker group lost touch with the cluster |
 //!
 //! The Raft layer uses the numbers 0, 8 and 30, for its tables of members, of the roles that operators want for nodes, and of
 //! doubts about clocks.
@@ -83,7 +83,7 @@ mod handover;
 mod isolations;
 mod journal;
 mod kv;
-mod lane_marks;
+mod lane_checkpoints;
 mod lane_rule;
 mod lanes;
 mod layout;
@@ -163,7 +163,7 @@ pub use isolations::Isolation;
 pub(crate) use isolations::{Claims, IsolationEnd, IsolationStart, Isolations};
 pub use journal::{Journal, JournalCommand, JournalEntry};
 pub use kv::{KvCommand, KvConfigTable};
-pub(crate) use lane_marks::{LaneMark, LaneMarks};
+pub(crate) use lane_checkpoints::{LaneCheckpoint, LaneCheckpoints};
 pub(crate) use lane_rule::LaneRule;
 pub(crate) use lanes::LANE_RULES_KEPT;
 pub use lanes::{LaneCommand, LaneSet, Lanes};
@@ -257,7 +257,7 @@ pub struct State {
     pub lanes: Arc<Lanes>,
     pub(crate) fences: Arc<Fences>,
     pub(crate) isolations: Arc<Isolations>,
-    pub(crate) lane_marks: Arc<LaneMarks>,
+    pub(crate) lane_checkpoints: Arc<LaneCheckpoints>,
     pub broadcasters: Arc<Broadcasters>,
     pub broadcast_places: Arc<BroadcastPlaces>,
     pub awaited_readers: Arc<AwaitedReaders>,
@@ -293,7 +293,7 @@ impl Default for State {
             lanes: Arc::default(),
             fences: Arc::default(),
             isolations: Arc::default(),
-            lane_marks: Arc::default(),
+            lane_checkpoints: Arc::default(),
             broadcasters: Arc::default(),
             broadcast_places: Arc::default(),
             awaited_readers: Arc::default(),
@@ -421,7 +421,7 @@ impl State {
             .with(self.deferred.bypasses.clone())
             .with(self.fences.clone())
             .with(self.isolations.clone())
-            .with(self.lane_marks.clone())
+            .with(self.lane_checkpoints.clone())
     }
 }
 

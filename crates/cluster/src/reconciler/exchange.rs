@@ -94,6 +94,11 @@ impl<'a> Peers<'a> {
         Self::listed_in(brokers, brokers.directory(false).await)
     }
 
+    /// Asks no name server, so it can tell which broker groups there should be, but not reach them.
+    pub(crate) fn unlisted(brokers: &'a Brokers) -> Self {
+        Self::listed_in(brokers, Directory::default())
+    }
+
     pub(crate) fn listed_in(brokers: &'a Brokers, directory: Directory) -> Self {
         let copies = brokers.all_running().into_iter().filter(Member::is_copy);
         let copied_ms = copies.filter_map(|member| member.restored_ms()).map(i64::cast_unsigned).min();
@@ -104,6 +109,12 @@ impl<'a> Peers<'a> {
     pub(crate) fn listed(&self) -> impl Iterator<Item = &str> {
         let names = self.directory.addresses.keys().map(String::as_str);
         names.filter(|name| self.copied_ms.is_none() || self.cluster_groups.contains(name))
+    }
+
+    /// Returns true for a broker group that was founded separately from this node's cluster.
+    pub(crate) fn is_separate(&self, broker: &str) -> bool {
+        !self.cluster_groups.contains(broker)
+            && self.brokers.node.layout().is_none_or(|layout| !layout.groups.contains_key(broker))
     }
 
     /// Returns the broker groups for which a change of the whole cluster is meant.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind, Request};
-use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, SubjectKind};
+use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, Subject, SubjectKind};
 use serde_json::Value;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -17,9 +17,10 @@ use super::apply::Applier;
 use super::checks::{is_deletion, is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
-use super::seeding::{give_lanes, introduce, seed};
-use crate::brokers::{Brokers, Directory};
-use crate::call::{Call, Cursor, RecordQuery, Recorded};
+use super::lane_offers::{LaneOffers, OfferedVersions};
+use super::seeding::seed;
+use crate::brokers::Brokers;
+use crate::call::{Call, Cursor, LaneOffer, RecordQuery, Recorded};
 use crate::cluster_groups::ClusterGroups;
 use crate::level9;
 use crate::member::Member;
@@ -27,14 +28,14 @@ use crate::records::definitions::{FURTHER_CREATION, Values};
 use crate::records::deleted_lane::DeletedLane;
 use crate::records::{Reach, View, is_of_users, roster, unavailable};
 
-/// A broker group that knows no other looks for one at this interval. A new one also introduces itself.
+/// At this interval, a leader asks the brokers that have had no records so far, and offers the refused lanes again.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// An operator's change waits this long for the records of other broker groups.
 const MERGE_PATIENCE: Duration = Duration::from_secs(1);
 /// The clients of a returning broker group wait this long for the records of the others, which may be down.
 const RETURN_PATIENCE: Duration = Duration::from_millis(1500);
-/// An operator's change waits this long while another broker group gets the lanes. The next round goes on with the missing ones.
-const LANES_PATIENCE: Duration = Duration::from_secs(3);
+/// They wait this long for the first offer of lanes from a separately founded broker group that has answered.
+const FIRST_OFFER_PATIENCE: Duration = Duration::from_secs(10);
 /// An answer has this many records of its change at most. The broker groups fetch the others.
 const SENT_RECORDS_MAX: usize = 64;
 
@@ -47,6 +48,7 @@ struct Memory {
     /// Changes are made one at a time.
     turn: AsyncMutex<Applier>,
     peers: Mutex<BTreeMap<String, Peer>>,
+    offered: OfferedVersions,
     searched_at: Mutex<Option<Instant>>,
     /// The time at which the last return has begun to ask the others.
     asked_at: Mutex<Option<Instant>>,
@@ -61,8 +63,6 @@ struct Peer {
     applied_version: Option<u64>,
     /// The time at which that has last happened.
     heard_at: Option<Instant>,
-    /// The version of the own table of consumer groups when the peer was last offered lanes.
-    offered_version: Option<u64>,
 }
 
 pub(crate) struct Reconciler<'a> {
@@ -84,14 +84,6 @@ impl Reconcilers {
     }
 }
 
-fn changed_group(request: &Request) -> Option<String> {
-    match request {
-        Request::ChangeGroup(change) => Some(change.group.clone()),
-        Request::DeleteGroup(deletion) => Some(deletion.group.clone()),
-        _ => None,
-    }
-}
-
 impl Reconciler<'_> {
     pub(crate) async fn take_round(&self) -> Result<(), Problem> {
         let Self { brokers, member, memory } = self;
@@ -102,24 +94,22 @@ impl Reconciler<'_> {
             && !ClusterGroups::of(&brokers.node).has_others
             && (member.restored_ms().is_none() || member.is_copy());
         let searches = memory.searched_at.lock().is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL);
-        if is_alone && !searches {
+        let peers = Peers::find(brokers).await;
+        if is_alone && !searches && !self.has_stranger(&peers) {
             member.replica().set_reconciled(true);
             return self.apply_pending().await;
         }
-        let peers = Peers::find(brokers).await;
         let version = member.records(RecordSet::highest_version);
         let began = Instant::now();
         self.merge_all(&peers, searches).await?;
         self.report_service(&peers).await?;
         let applied = self.apply_pending().await;
         let first_group = &peers.cluster_groups.first_group;
-        let has_heard = memory.peers.lock().get(first_group).is_some_and(|peer| peer.heard_at >= Some(began));
-        member.replica().set_reconciled(
-            applied.is_ok() && (has_heard || first_group == member.name() || member.is_copy()),
-        );
-        self.update_lane_marks(began).await?;
+        let has_heard = self.has_heard(first_group, began);
+        member.replica().set_reconciled(applied.is_ok() && (has_heard || member.is_copy()));
+        self.update_lane_checkpoints(began).await?;
         self.note_merges(&peers).await?;
-        if applied.is_ok() && (has_heard || first_group == member.name()) {
+        if applied.is_ok() && has_heard && self.unmerged_since_restore(&peers).is_empty() {
             self.give_lanes_to_separate_groups(&peers, began, searches).await;
         }
         if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
@@ -137,22 +127,28 @@ impl Reconciler<'_> {
     pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
         let Self { brokers, member, memory } = self;
         let recorder = member.recorder();
+        if !member.replica().knows_other_groups() && !self.meets_others().await {
+            return true;
+        }
         if recorder.enter(recorder.next_version()).await.is_err() {
             return false;
         }
         let hear_all = async {
             let peers = Peers::find(brokers).await;
-            let is_heard = |name: &String| {
-                name == member.name()
-                    || memory.peers.lock().get(name).is_some_and(|peer| peer.heard_at >= Some(returned_at))
-            };
             self.merge_all(&peers, false).await.is_ok()
-                && self.ask_for_refused_lanes(&peers).await
-                && member.records(|set| peers.expected(set)).iter().all(is_heard)
+                && self.lane_offers(&peers).ask_for_refused().await
+                && member
+                    .records(|set| peers.expected(set))
+                    .iter()
+                    .all(|name| self.has_heard(name, returned_at))
         };
         memory.asked_at.lock().take_if(|at| *at < returned_at);
-        let deadline = *memory.asked_at.lock().get_or_insert_with(Instant::now) + RETURN_PATIENCE;
+        let asked_at = *memory.asked_at.lock().get_or_insert_with(Instant::now);
+        let deadline = asked_at + RETURN_PATIENCE;
         let has_merged = Instant::now() >= deadline || timeout_at(deadline, hear_all).await != Ok(false);
+        if asked_at.elapsed() < FIRST_OFFER_PATIENCE && self.awaits_lanes(returned_at) {
+            return false;
+        }
         if memory.peers.lock().values().any(|peer| peer.found_ahead_at >= Some(returned_at)) {
             return false;
         }
@@ -162,27 +158,52 @@ impl Reconciler<'_> {
         });
         has_merged
             && (!is_behind || self.apply_pending().await.is_ok())
-            && (!self.may_miss_deletions(returned_at) || member.mark_lanes().await.is_ok())
+            && (!self.may_miss_deletions(returned_at) || member.store_lane_checkpoints().await.is_ok())
+    }
+
+    /// Returns true if the name servers list a broker with which this broker group could exchange records.
+    async fn meets_others(&self) -> bool {
+        let peers = Peers::listed_in(self.brokers, self.brokers.latest_directory().await);
+        if !self.has_stranger(&peers) {
+            return false;
+        }
+        self.member.replica().group().wait_for_first_feature_level().await;
+        self.member.recorder().is_enabled()
+    }
+
+    fn has_stranger(&self, peers: &Peers<'_>) -> bool {
+        let known = self.member.records(roster::names);
+        peers.listed().any(|name| name != self.member.name() && !known.contains(name))
+    }
+
+    /// Returns true if all records of a broker group's leader have been merged since some time.
+    fn has_heard(&self, broker: &str, since: Instant) -> bool {
+        broker == self.member.name()
+            || self.memory.peers.lock().get(broker).is_some_and(|peer| peer.heard_at >= Some(since))
+    }
+
+    /// Returns true if a broker group that has answered since some time still has to offer its lanes.
+    fn awaits_lanes(&self, since: Instant) -> bool {
+        let peers = Peers::unlisted(self.brokers);
+        let is_awaited =
+            |name: &String| self.has_heard(name, since) && self.lane_offers(&peers).awaits_offer_of(name);
+        self.member.records(roster::names).iter().filter(|name| *name != self.member.name()).any(is_awaited)
     }
 
     /// Returns true if a broker group that can delete a lane has been silent since some time. These are the first broker group and
     /// the separately founded ones.
     fn may_miss_deletions(&self, since: Instant) -> bool {
-        let Self { brokers, member, memory } = self;
-        let peers = Peers::listed_in(brokers, Directory::default());
-        let is_silent = |name: &String| {
-            name != member.name()
-                && !peers.cluster_groups.followers.contains(name)
-                && memory.peers.lock().get(name).is_none_or(|peer| peer.heard_at < Some(since))
-        };
-        member.records(|set| peers.expected(set)).iter().any(is_silent)
+        let peers = Peers::unlisted(self.brokers);
+        let is_silent =
+            |name: &String| !peers.cluster_groups.followers.contains(name) && !self.has_heard(name, since);
+        self.member.records(|set| peers.expected(set)).iter().any(is_silent)
     }
 
-    async fn update_lane_marks(&self, round_began: Instant) -> Result<(), Problem> {
+    async fn update_lane_checkpoints(&self, round_began: Instant) -> Result<(), Problem> {
         if self.may_miss_deletions(round_began) {
-            self.member.mark_lanes().await
+            self.member.store_lane_checkpoints().await
         } else if self.member.state().records.read(|stored| stored.pending.is_empty()) {
-            self.member.unmark_lanes().await
+            self.member.remove_lane_checkpoints().await
         } else {
             Ok(())
         }
@@ -335,79 +356,41 @@ impl Reconciler<'_> {
     /// Only the broker groups that have answered since `round_began` get them, so that a stopped one holds up no change. The first broker
     /// group offers the refused ones again with each search, and after each change of a consumer group.
     async fn give_lanes_to_separate_groups(&self, peers: &Peers<'_>, round_began: Instant, searches: bool) {
-        let Self { brokers, member, memory } = self;
-        let layout = brokers.node.layout();
-        let is_ready = |name: &&str| {
-            !peers.cluster_groups.contains(name)
-                && layout.as_ref().is_none_or(|layout| !layout.groups.contains_key(*name))
-                && memory.peers.lock().get(*name).is_some_and(|peer| peer.heard_at >= Some(round_began))
-                && self.unmerged_since_restore(peers).is_empty()
-        };
-        for name in Vec::from_iter(peers.listed().filter(is_ready)) {
-            let version = Some(member.state().groups.version());
-            let has_changed =
-                memory.peers.lock().get(name).is_some_and(|peer| peer.offered_version != version);
-            if member.records(|set| roster::refused_lanes(set, member.name(), name)).is_none() {
-                let _ = timeout(MERGE_PATIENCE, Box::pin(introduce(peers, member, name))).await;
-            } else if !(self.repeats_offer(peers, name) && (searches || has_changed)) {
+        let offers = self.lane_offers(peers);
+        let is_ready = |name: &&str| peers.is_separate(name) && self.has_heard(name, round_began);
+        for name in Vec::from_iter(peers.listed().filter(|name| *name != self.member.name()).filter(is_ready))
+        {
+            if !offers.has_offered(name) {
+                let _ = timeout(MERGE_PATIENCE, Box::pin(offers.introduce(name))).await;
+            } else if !(offers.repeats_offer(name) && (searches || offers.has_changes_for(name))) {
                 continue;
             }
-            let _ = self.offer_lanes(&memory.turn.lock().await, peers, name).await;
+            let _ = offers.offer(&self.memory.turn.lock().await, name).await;
         }
-    }
-
-    fn repeats_offer(&self, peers: &Peers<'_>, peer: &str) -> bool {
-        let refused = self.member.records(|set| roster::refused_lanes(set, self.member.name(), peer));
-        peers.cluster_groups.first_group == self.member.name()
-            && refused.is_some_and(|lanes| !lanes.is_empty())
-    }
-
-    /// Needs the turn, because a later change of a lane must find it there.
-    async fn offer_lanes(
-        &self,
-        _turn: &MutexGuard<'_, Applier>,
-        peers: &Peers<'_>,
-        peer: &str,
-    ) -> Result<(), Problem> {
-        let version = Some(self.member.state().groups.version());
-        let offer = timeout(LANES_PATIENCE, Box::pin(give_lanes(peers, self.member, peer))).await;
-        offer.unwrap_or_else(|elapsed| Err(ProblemKind::Unavailable.with(elapsed))).inspect_err(|problem| {
-            tracing::debug!(%problem, broker = peer, "a separately founded broker group gets the lanes later");
-        })?;
-        self.memory.peers.lock().entry(peer.to_owned()).or_default().offered_version = version;
-        Ok(())
     }
 
     /// Tells the broker groups that have refused a lane of its change, before the operator gets the answer. A slow one
     /// hears of it in a later round.
-    async fn offer_changed_lane(&self, turn: &MutexGuard<'_, Applier>, lane: Option<String>) {
-        let Some(lane) = lane else { return };
-        let own = self.member.name();
-        let refusers: Vec<_> = self.member.records(|set| {
-            let has_refused = |peer: &String| {
-                roster::refused_lanes(set, own, peer).is_some_and(|lanes| lanes.contains(&lane))
-            };
-            roster::names(set).into_iter().filter(has_refused).collect()
-        });
+    async fn offer_changed_lane(&self, turn: &MutexGuard<'_, Applier>, changed: Option<Subject>) {
+        let Some(Subject { kind: SubjectKind::Group, name }) = changed else { return };
+        let refusers = self.member.records(|set| roster::refusers_of(set, self.member.name(), &name));
         if !refusers.is_empty() {
             let peers = Peers::find(self.brokers).await;
-            let due = refusers.iter().filter(|peer| self.repeats_offer(&peers, peer));
-            let offers = Vec::from_iter(due.map(|peer| Box::pin(self.offer_lanes(turn, &peers, peer))));
-            let _ = timeout(MERGE_PATIENCE, join_all(offers)).await;
+            let offers = self.lane_offers(&peers);
+            let due = refusers.iter().filter(|peer| offers.repeats_offer(peer));
+            let sent = Vec::from_iter(due.map(|peer| Box::pin(offers.offer(turn, peer))));
+            let _ = timeout(MERGE_PATIENCE, join_all(sent)).await;
         }
     }
 
-    /// Asks for the present rules of the lanes that this broker group has refused. Returns true once it has them.
-    async fn ask_for_refused_lanes(&self, peers: &Peers<'_>) -> bool {
-        let member = self.member;
-        let givers = peers.listed().filter(|giver| {
-            let refused = member.records(|set| roster::refused_lanes(set, giver, member.name()));
-            refused.is_some_and(|lanes| !lanes.is_empty())
-        });
-        join_all(givers.map(|giver| Box::pin(introduce(peers, member, giver))))
-            .await
-            .iter()
-            .all(Result::is_ok)
+    /// Answers [`Call::OfferLanes`]. The definitions of a broker group's own cluster come first.
+    pub(crate) async fn receive_lanes(&self, offer: LaneOffer) -> Result<Vec<String>, Problem> {
+        self.check_seeded()?;
+        self.lane_offers(&Peers::find(self.brokers).await).receive(offer).await
+    }
+
+    fn lane_offers<'a>(&'a self, peers: &'a Peers<'a>) -> LaneOffers<'a> {
+        LaneOffers { peers, member: self.member, versions: &self.memory.offered }
     }
 
     async fn seed_groups_of_settings(&self, peers: &Peers<'_>) -> Result<(), Problem> {
@@ -466,9 +449,7 @@ impl Reconciler<'_> {
         }
         let peers = Peers::find(brokers).await;
         // A broker group that gets this change has to be remembered, or it could miss a later one while it is down.
-        let known = member.records(roster::names);
-        let has_stranger = peers.listed().any(|name| name != member.name() && !known.contains(name));
-        if has_stranger || !self.unmerged_since_restore(&peers).is_empty() {
+        if self.has_stranger(&peers) || !self.unmerged_since_restore(&peers).is_empty() {
             let _ = timeout(MERGE_PATIENCE, self.merge_all(&peers, false)).await;
         }
         self.report_service(&peers).await.map_err(|problem| ProblemKind::Unavailable.with(problem))?;
@@ -487,9 +468,9 @@ impl Reconciler<'_> {
         recorder.note(entries).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
         let brokers_of = |peers: &Peers<'_>| &(&member.records(|set| peers.known(set)) | &listed) - &except;
         let names = brokers_of(&peers);
-        let changed_group = changed_group(&request);
-        let (result, mut records) = match Values::of_any(&request, recorder.now_ms(), &*brokers.node.settings)
-        {
+        let values = Values::of_any(&request, recorder.now_ms(), &*brokers.node.settings);
+        let changed = values.as_ref().map(|values| values.subject.clone());
+        let (result, mut records) = match values {
             Some(values) => {
                 self.record_values(request, values.with_isolated_rule(member.state()), &names).await?
             }
@@ -498,7 +479,7 @@ impl Reconciler<'_> {
         if result.as_ref().is_err_and(is_temporary) {
             return result.map(|_| None);
         }
-        self.offer_changed_lane(&applier, changed_group).await;
+        self.offer_changed_lane(&applier, changed).await;
         // A broker group that was founded meanwhile may have copied the users before this change.
         if records.first().is_some_and(|record| is_of_users(&record.subject)) {
             let scope = Scope::among(&(&brokers_of(&Peers::find(brokers).await) - &names));
@@ -587,8 +568,9 @@ impl Reconciler<'_> {
         recorder.merge(records).await.map_err(unavailable)?;
         let Some(awaited) = awaited else {
             let applied = self.apply_pending().await;
-            if applied.is_ok() && self.repeats_offer(&peers, writer) {
-                self.offer_lanes(&self.memory.turn.lock().await, &peers, writer).await?;
+            let offers = self.lane_offers(&peers);
+            if applied.is_ok() && offers.repeats_offer(writer) {
+                offers.offer(&self.memory.turn.lock().await, writer).await?;
             }
             return Ok(Some(applied.map(|()| Value::Null)));
         };
@@ -608,10 +590,10 @@ impl Reconciler<'_> {
             return self.member.act(request, Reach::Own).await;
         }
         let turn = self.memory.turn.lock().await;
-        let changed_group = changed_group(&request);
+        let changed = values.as_ref().map(|values| values.subject.clone());
         let output = self.member.act(request, Reach::Own).await?;
         recorder.note_override(values).await;
-        self.offer_changed_lane(&turn, changed_group).await;
+        self.offer_changed_lane(&turn, changed).await;
         Ok(output)
     }
 }

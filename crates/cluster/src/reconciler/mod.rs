@@ -8,7 +8,8 @@
 //! | `checks` | tells late records, deletions and passing failures from the others |
 //! | `retention` | recognizes the values that would let stored messages expire |
 //! | `leader` | a leader's rounds, and its part in an operator's change |
-//! | `seeding` | gives a new broker group the definitions from before its time, and a separately founded one the lanes |
+//! | `seeding` | gives a new broker group the definitions from before its time |
+//! | `lane_offers` | exchanges lanes with the broker groups that were founded separately |
 //! | `forgotten` | extends a restored first broker group's changes to the broker groups that its backup lacks |
 //! | `changes`, `namesakes` | take an operator's change to all broker groups |
 //! | `idle_lanes` | ends the lanes that no broker group uses |
@@ -20,6 +21,7 @@ mod deleted_lanes;
 pub(crate) mod exchange;
 mod forgotten;
 mod idle_lanes;
+mod lane_offers;
 mod leader;
 mod namesakes;
 mod retention;

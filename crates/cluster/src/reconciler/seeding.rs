@@ -1,18 +1,14 @@
 //! Gives a new broker group the definitions that the first broker group has. Records cannot do that, because much of it is
 //! no change for the whole cluster: it comes from a settings file, from clients, from mqadmin or from an earlier release.
 
-use std::collections::BTreeSet;
-
 use raftmq_api::Problem;
 use raftmq_broker::metadata::Definition;
-use raftmq_broker::state::SubjectKind;
 use serde_json::Value;
 
-use super::checks::is_deletion;
 use super::exchange::Peers;
 use crate::call::{Call, JournalStep, Order};
 use crate::member::Member;
-use crate::records::{View, roster, unavailable};
+use crate::records::{roster, unavailable};
 
 /// A request has this many definitions at most, so that it is answered within its time limit.
 const DEFINITIONS_PER_REQUEST_MAX: usize = 100;
@@ -54,44 +50,4 @@ pub(super) async fn seed(
         catch_up().await?;
     }
     Ok(())
-}
-
-/// Gives the lanes of this broker group to one that was founded separately. It has no other definitions in common with this one, but
-/// clients use both alike. Without a lane, it would give that lane's messages to the base group, and all messages to the lane.
-/// A repetition offers only the lanes that it has refused.
-pub(super) async fn give_lanes(peers: &Peers<'_>, giver: &Member, broker: &str) -> Result<(), Problem> {
-    let is_deleted = |name: &str| {
-        let records = giver.records(|set| {
-            [giver.name(), broker].map(|holder| View::new(set, holder).of(&SubjectKind::Group.named(name)))
-        });
-        records.iter().any(|records| records.last().is_some_and(|newest| is_deletion(newest)))
-    };
-    let earlier = giver.records(|set| roster::refused_lanes(set, giver.name(), broker));
-    let is_offered =
-        |name: &str| earlier.as_ref().is_none_or(|names| names.contains(name)) && !is_deleted(name);
-    let recorder = giver.recorder();
-    let deleted = earlier.iter().flatten().filter(|name| !giver.state().groups.is_lane(name));
-    let mut definitions: Vec<_> = deleted
-        .map(|name| Definition::DeletedLane { name: name.clone(), time_ms: recorder.now_ms() })
-        .collect();
-    definitions.extend(Definition::lanes_of(giver.state(), is_offered));
-    let mut refused = BTreeSet::new();
-    for part in definitions.chunks(DEFINITIONS_PER_REQUEST_MAX) {
-        let names: Option<Vec<String>> =
-            peers.brokers.call(&peers.directory, broker, &Call::Inherit(part.to_vec())).await?;
-        refused.extend(names.into_iter().flatten());
-    }
-    if earlier.as_ref() == Some(&refused) {
-        return Ok(());
-    }
-    let offer = roster::lanes_offered(giver.name(), recorder.next_version(), broker, &refused);
-    recorder.note(vec![offer]).await.map_err(unavailable)
-}
-
-/// Makes a broker group known to one that was founded separately, and that may look for others only rarely. Before that one answers, it
-/// offers the refused lanes again.
-pub(super) async fn introduce(peers: &Peers<'_>, newcomer: &Member, broker: &str) -> Result<(), Problem> {
-    let writer = newcomer.name().to_owned();
-    let records = newcomer.records(|set| roster::entries(set, &writer).cloned().collect());
-    peers.brokers.execute(&peers.directory, broker, &Call::Reconcile { writer, records }).await.map(drop)
 }

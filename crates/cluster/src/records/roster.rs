@@ -95,11 +95,20 @@ pub(crate) fn lanes_offered(broker: &str, version: u64, peer: &str, refused: &BT
     about(broker, version, &format!("{LANES_PREFIX}{peer}"), names.as_bytes())
 }
 
-/// Returns the lanes of a broker group that `peer` has refused, or `None` if it has not been offered them yet.
+/// Returns the lanes of a broker group that `peer` has refused, or `None` if it has not been offered them yet. A restore of
+/// `peer` may have undone an offer, so one counts only if it is newer than the merge that follows each restore.
 pub(crate) fn refused_lanes(set: &RecordSet, broker: &str, peer: &str) -> Option<BTreeSet<String>> {
     let field = format!("{LANES_PREFIX}{peer}");
-    let offer = newest_since(set, broker, &field, generation_start(set, peer))?;
+    let merge = newest_since(set, peer, &format!("{MERGED_PREFIX}{broker}"), 0).map(|merge| merge.version);
+    let offer = newest_since(set, broker, &field, generation_start(set, peer).max(merge.unwrap_or(0)))?;
     Some(String::from_utf8_lossy(&offer.value).split_whitespace().map(str::to_owned).collect())
+}
+
+/// Returns the broker groups that have refused a lane of `broker`.
+pub(crate) fn refusers_of(set: &RecordSet, broker: &str, lane: &str) -> Vec<String> {
+    let has_refused =
+        |peer: &String| refused_lanes(set, broker, peer).is_some_and(|lanes| lanes.contains(lane));
+    names(set).into_iter().filter(has_refused).collect()
 }
 
 pub(crate) fn service(broker: &str, version: u64, is_in_service: bool) -> Record {

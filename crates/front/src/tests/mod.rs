@@ -81,6 +81,20 @@ mod vip;
 /// Longest time that a test waits for a single event.
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Starts a broker that serves at once, because no node runs that would let it catch up with a cluster first.
+fn start(
+    config: BrokerConfig,
+    group: Group,
+    state: State,
+    views: Views,
+    process: Arc<ProcessContext>,
+    local_groups: &LocalGroups,
+) -> anyhow::Result<BrokerServer> {
+    let broker = crate::start(config, group, state, views, process, local_groups)?;
+    broker.context.replica.set_away(false);
+    Ok(broker)
+}
+
 /// Polls until `condition` is true. Panics after `TEST_TIMEOUT`.
 async fn wait_until(condition: impl Fn() -> bool) {
     let start = Instant::now();

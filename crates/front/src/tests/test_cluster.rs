@@ -72,7 +72,7 @@ impl TestCluster {
             configure_broker(&mut config);
             let process = Arc::new(ProcessContext::new(limits.clone(), world));
             let broker =
-                crate::start(config, group.clone(), state, views, process, &Default::default()).unwrap();
+                super::start(config, group.clone(), state, views, process, &Default::default()).unwrap();
             members.push((broker, group));
         }
         Self { members, dir }
@@ -87,7 +87,7 @@ impl TestCluster {
         nodes.push(Member { id: 4, raft: free_address().to_string() });
         let config = GroupConfig { bootstrap: false, ..group_config(4, &nodes, self.dir.path()) };
         let (group, state, views) = start_member_of(config, World::system()).await;
-        let broker = crate::start(
+        let broker = super::start(
             broker_config(&group),
             group.clone(),
             state,

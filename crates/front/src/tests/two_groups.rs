@@ -8,7 +8,7 @@ async fn start_group(name: &str, process: &Arc<ProcessContext>, dir: &Path) -> (
     let (group, state, views) = start_member(1, &[member], &dir.join(name)).await;
     let config = BrokerConfig { broker_name: name.into(), ..broker_config(&group) };
     let broker =
-        crate::start(config, group.clone(), state, views, process.clone(), &Default::default()).unwrap();
+        super::start(config, group.clone(), state, views, process.clone(), &Default::default()).unwrap();
     let start = Instant::now();
     while broker.context.leader_term().is_err() || !broker.state().topics.has("C1_REPLY_TOPIC") {
         assert!(start.elapsed() < TEST_TIMEOUT, "the member has not become the leader in time");

@@ -71,22 +71,22 @@ pub(super) async fn defer_unread<C: Connection>(
     Ok(has_more)
 }
 
-/// Defers the messages of a deleted lane that have been read under its name since its [mark](crate::state::LaneMark).
-pub(super) async fn defer_since_mark<C: Connection>(
+/// Defers the messages of a deleted lane that have been read under its name since its [checkpoint](crate::state::LaneCheckpoint).
+pub(super) async fn defer_since_checkpoint<C: Connection>(
     parts: &DeployTaskParts<'_, C>,
     leadership: &mut Leadership,
     lane: &str,
 ) -> Result<(), Error> {
     let state = parts.replica.state();
-    if state.lanes.lane_set_of(lane).is_none() || !state.lane_marks.is_marked(lane) {
+    if state.lanes.lane_set_of(lane).is_none() || !state.lane_checkpoints.are_complete(lane) {
         return Ok(());
     }
     for topic in topics_of(parts.replica, lane).into_iter().filter(|topic| *topic != dlq_topic(lane)) {
         for queue in parts.retries.queues_of(lane, &topic) {
-            let mark = state.lane_marks.offset_in(&queue);
+            let checkpoint = state.lane_checkpoints.offset_in(&queue);
             let queues = parts.queues.clone();
             let PopQueue { group, topic, queue_id } = queue.clone();
-            let start = move |_: &Replica| mark.or_else(|| queues.lane_start(&group, &topic, queue_id));
+            let start = move |_: &Replica| checkpoint.or_else(|| queues.lane_start(&group, &topic, queue_id));
             let first = QueueReader::new(parts.replica, &queue.topic, queue_id).unexpired().start;
             let read =
                 parts.replica.read(start).await?.unwrap_or(0).max(first)..parts.retries.unread(&queue).start;

@@ -5,7 +5,7 @@
 
 use raftmq_raft::Purpose;
 
-use super::defer_unread::{Heirs, defer_since_mark, defer_unread};
+use super::defer_unread::{Heirs, defer_since_checkpoint, defer_unread};
 use super::forgetting::put_up_fences;
 use super::lanes::{begin_dead_letters, begin_topics};
 use super::parts::DeployTaskParts;
@@ -47,7 +47,7 @@ async fn hand_back<C: Connection>(
     }
     begin_topics(parts, leadership, lane, base).await?;
     begin_dead_letters(parts, leadership, lane).await?;
-    Box::pin(defer_since_mark(parts, leadership, lane)).await?;
+    Box::pin(defer_since_checkpoint(parts, leadership, lane)).await?;
     let mut has_more = true;
     while has_more {
         has_more = Box::pin(defer_unread(parts, leadership, lane, &Heirs::Unknown)).await?;

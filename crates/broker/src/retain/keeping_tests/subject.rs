@@ -97,6 +97,7 @@ impl Subject {
         let env =
             BrokerEnv { clock: world.clock, threads: world.threads, process_id: 1, salt: 0, memory_bytes: 0 };
         let broker = Arc::new(Broker::new(settings, group, state, views, &env));
+        broker.replica().set_away(false);
         let subject = Self { broker, clock, bucket, uploads: true, sends: 0, _dir: dir };
         subject.put_group().await;
         for topic in TOPICS {

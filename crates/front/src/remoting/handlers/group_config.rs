@@ -36,7 +36,7 @@ async fn put_groups(context: &GroupContext, configs: &[SubscriptionGroupConfig])
     let mut refusals = Vec::new();
     for config in configs {
         let change = change_from(config);
-        match context.broker.consumer_groups().change_group(&change).await {
+        match context.broker.consumer_groups().change_group_for_tool(&change).await {
             Ok(()) => context.recorder().note_group(&change).await,
             Err(error) => refusals.push(Refusal::from(error)),
         }

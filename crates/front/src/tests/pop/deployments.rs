@@ -941,7 +941,6 @@ async fn retry_that_was_about_to_go_to_another_broker_group_is_pulled_once_the_p
     });
     let roster = RecordCommand::Merge { records: records.into(), are_applied: true };
     let entry = Entry::command::<Records>(raftmq_raft::Purpose::Ordinary, &roster).unwrap();
-    broker.replica().set_away(false);
     Leadership::current(broker.replica()).unwrap().write(entry).in_time().await.unwrap();
     change(&f, "G", &[]).await.unwrap();
     change(&f, "L", &[(LANE_BASE, "G"), (LANE_RULE, "50%")]).await.unwrap();

@@ -447,8 +447,8 @@ async fn base_group_gets_no_message_of_a_lane_whose_name_is_taken_until_that_nam
     let broker = &new.broker.context.broker;
     let groups = broker.consumer_groups();
     groups.change_group(&GroupChange { retry_max_times: Some(1), ..GroupChange::new("L") }).await.unwrap();
-    for definition in Definition::lanes_of(&old.state, |_| true) {
-        groups.inherit(definition).await.unwrap();
+    for lane in raftmq_broker::metadata::OfferedLane::all_of(&old.state) {
+        assert!(!groups.take_lane(lane, false).await.unwrap());
     }
     producer.store(&["test", "paid"]).await;
     assert!(!new.state.groups.is_lane("L"));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_broker::metadata::Definition;
+use raftmq_broker::metadata::{Definition, OfferedLane};
 use raftmq_broker::state::{LayoutCommand, LayoutText};
 use raftmq_cluster::call::LayoutAnswer;
 use raftmq_cluster::layout::{Layout, Membership};
@@ -66,14 +66,17 @@ impl LocalMember {
         Ok(is_stored)
     }
 
-    /// Returns the lanes that this broker group has not taken, because it uses their names in another way.
-    pub(super) async fn inherit(&self, definitions: Vec<Definition>) -> Result<Vec<String>, Problem> {
-        let mut refused = Vec::new();
+    pub(super) async fn inherit(&self, definitions: Vec<Definition>) -> Result<(), Problem> {
         for definition in definitions {
-            self.broker().consumer_groups().inherit(definition.clone()).await.map_err(problem_of)?;
-            refused.extend(definition.missing_lane(self.state()).map(str::to_owned));
+            self.broker().consumer_groups().inherit(definition).await.map_err(problem_of)?;
         }
-        Ok(refused)
+        Ok(())
+    }
+
+    pub(super) fn lane_conflicts(&self, lanes: &[OfferedLane]) -> Result<Vec<String>, Problem> {
+        self.leadership()?;
+        let conflicting = lanes.iter().filter(|lane| lane.conflicts_with(self.broker().replica()));
+        Ok(conflicting.map(|lane| lane.name().to_owned()).collect())
     }
 
     pub(super) async fn change_kv(&self, change: KvChange) -> Result<(), Problem> {

@@ -157,6 +157,7 @@ impl LocalMember {
                 return json_of(self.broker().consumer_report(&query).map_err(local::problem_of));
             }
             Call::UsedLanes => return json_of(self.used_lanes()),
+            Call::LaneConflicts(lanes) => return json_of(self.lane_conflicts(&lanes)),
             Call::Followed => return json_of(self.followed_revision()),
             Call::UserChanges { after, needs_leader } => {
                 return json_of(self.user_changes_after(after, needs_leader));

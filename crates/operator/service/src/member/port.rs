@@ -9,7 +9,7 @@ use raftmq_api::{Problem, ProblemKind, Request, tr};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, OfferedLane, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, RoutePhase, Stage, Subject, perm};
@@ -158,17 +158,22 @@ impl MemberPort for LocalMember {
         Box::pin(async move { self.broker().vacate_lane(name, missed).await.map_err(problem_of) })
     }
 
+    fn take_lane(&self, lane: OfferedLane, conflicts_elsewhere: bool) -> Outcome<'_, bool> {
+        let groups = self.broker().consumer_groups();
+        Box::pin(async move { groups.take_lane(lane, conflicts_elsewhere).await.map_err(problem_of) })
+    }
+
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()> {
         let groups = self.broker().consumer_groups();
         Box::pin(async move { groups.forget_refused_lane(name, deleted_ms).await.map_err(problem_of) })
     }
 
-    fn mark_lanes(&self) -> Outcome<'_, ()> {
-        Box::pin(async move { self.broker().mark_lanes().await.map_err(problem_of) })
+    fn store_lane_checkpoints(&self) -> Outcome<'_, ()> {
+        Box::pin(async move { self.broker().store_lane_checkpoints().await.map_err(problem_of) })
     }
 
-    fn unmark_lanes(&self) -> Outcome<'_, ()> {
-        Box::pin(async move { self.broker().unmark_lanes().await.map_err(problem_of) })
+    fn remove_lane_checkpoints(&self) -> Outcome<'_, ()> {
+        Box::pin(async move { self.broker().remove_lane_checkpoints().await.map_err(problem_of) })
     }
 
     fn advance_barriers(&self, id: u64, stage: Stage) -> Outcome<'_, ()> {

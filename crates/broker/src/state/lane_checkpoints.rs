@@ -1,4 +1,4 @@
-//! The table of lane marks. A *mark* is the offset that a running lane had in a queue when this broker group lost touch with those
+//! The table of lane checkpoints. A *checkpoint* is the offset that a running lane had in a queue when this broker group lost touch with those
 //! that can delete the lane. Another consumer group may have taken its name since then, and what that one consumes here is still owed to
 //! the base group.
 
@@ -10,7 +10,7 @@ use super::named::{Named, NamedTable};
 use super::offset_commit::OffsetCommit;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LaneMark {
+pub(crate) struct LaneCheckpoint {
     name: String,
     offset: u64,
 }
@@ -19,12 +19,12 @@ fn name_of(lane: &str, topic: &str, queue_id: u32) -> String {
     format!("{lane} {topic} {queue_id}")
 }
 
-impl LaneMark {
+impl LaneCheckpoint {
     pub(crate) fn of_commit(OffsetCommit { group, topic, queue_id, offset }: &OffsetCommit) -> Self {
         Self { name: name_of(group, topic, *queue_id), offset: *offset }
     }
 
-    /// Returns the entry which says that a lane has all its marks. It had not begun a queue in which it has none.
+    /// Returns the entry which says that a lane has all its checkpoints. It had not begun a queue in which it has none.
     pub(crate) fn completing(lane: &str) -> Self {
         Self { name: lane.to_owned(), offset: 0 }
     }
@@ -34,9 +34,9 @@ impl LaneMark {
     }
 }
 
-impl Named for LaneMark {
+impl Named for LaneCheckpoint {
     const TABLE_ID: u8 = 45;
-    const TABLE_NAME: &'static str = "lane marks";
+    const TABLE_NAME: &'static str = "lane checkpoints";
     const PER_CHANGE_MAX: usize = 128;
     const FEATURE_LEVEL: FeatureLevel = 10;
 
@@ -45,10 +45,10 @@ impl Named for LaneMark {
     }
 }
 
-pub(crate) type LaneMarks = NamedTable<LaneMark>;
+pub(crate) type LaneCheckpoints = NamedTable<LaneCheckpoint>;
 
-impl LaneMarks {
-    pub(crate) fn is_marked(&self, lane: &str) -> bool {
+impl LaneCheckpoints {
+    pub(crate) fn are_complete(&self, lane: &str) -> bool {
         self.has(lane)
     }
 

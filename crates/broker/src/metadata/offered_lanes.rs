@@ -1,0 +1,162 @@
+//! Takes the lanes of other broker groups, whose names may be in use here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use raftmq_raft::Purpose;
+use serde::{Deserialize, Serialize};
+
+use super::consumer_groups::ConsumerGroupRegistry;
+use super::entries::add_entry;
+use super::isolation::{inherit_isolation, isolation_after_deletion, isolation_change, write};
+use crate::error::{Error, LimitReached};
+use crate::leader::{Leadership, in_time};
+use crate::queue::reader::QueueReader;
+use crate::queue::retry_names::is_retry_queue;
+use crate::replica::Replica;
+use crate::state::delivery_attributes::Lane;
+use crate::state::{Isolation, State, SubscriptionGroup, Topic};
+
+/// A lane with all that a separately founded broker group needs for it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct OfferedLane {
+    base: SubscriptionGroup,
+    group: SubscriptionGroup,
+    /// The lane's isolation, if it has had other rules before.
+    partial: Option<Isolation>,
+}
+
+impl OfferedLane {
+    pub fn all_of(state: &State) -> Vec<Self> {
+        let offer = |group: Arc<SubscriptionGroup>| {
+            let base = Arc::unwrap_or_clone(state.groups.get(group.lane()?.base)?);
+            let partial = state.isolation_of(&group.name).filter(|isolation| !isolation.is_whole);
+            Some(Self {
+                base,
+                group: Arc::unwrap_or_clone(group),
+                partial: partial.map(Arc::unwrap_or_clone),
+            })
+        };
+        state.groups.all().into_iter().filter_map(offer).collect()
+    }
+
+    pub fn name(&self) -> &str {
+        &self.group.name
+    }
+
+    pub fn is_in(&self, state: &State) -> bool {
+        state.groups.base_of(self.name()) == self.base.name
+    }
+
+    /// Returns true if a broker group uses the name of this lane or of its base group in another way.
+    pub fn conflicts_with(&self, replica: &Replica) -> bool {
+        !self.is_in(replica.state())
+            && self.group.lane().is_none_or(|lane| !may_become_lane(replica, self.name(), lane))
+    }
+}
+
+impl ConsumerGroupRegistry {
+    /// Adds a lane and its base group. `conflicts_elsewhere` is true if another broker group of this cluster cannot take it. Returns
+    /// false if the lane is refused.
+    ///
+    /// # Errors
+    /// A table is full, or this member is not the leader.
+    pub async fn take_lane(&self, offer: OfferedLane, conflicts_elsewhere: bool) -> Result<bool, Error> {
+        let OfferedLane { base, group, partial } = offer;
+        let Some(lane) = group.lane() else { return Ok(false) };
+        self.inherit_group(base).await?;
+        let is_taken = self.inherit_lane(&group, lane, conflicts_elsewhere).await?;
+        if let Some(isolation) = partial {
+            inherit_isolation(&self.replica, isolation).await?;
+        }
+        Ok(is_taken)
+    }
+
+    pub(super) async fn inherit_group(&self, group: SubscriptionGroup) -> Result<(), Error> {
+        let replica = &self.replica;
+        let groups = &replica.state().groups;
+        if groups.has(&group.name) {
+            return Ok(());
+        }
+        add_entry(replica, groups, Purpose::Ordinary, group, self.groups_max(), LimitReached::Groups).await
+    }
+
+    /// If the lane is refused, its base group still must not get its isolated messages. So the isolation is stored alone.
+    pub(super) async fn inherit_lane(
+        &self,
+        group: &SubscriptionGroup,
+        lane: Lane<'_>,
+        conflicts_elsewhere: bool,
+    ) -> Result<bool, Error> {
+        let replica = &self.replica;
+        let groups = &replica.state().groups;
+        let name = &group.name;
+        let _turn = in_time(self.turn.lock()).await?;
+        if groups.base_of(name) == lane.base {
+            return Ok(true);
+        }
+        if !conflicts_elsewhere && may_become_lane(replica, name, lane) {
+            if groups.has(name) {
+                tracing::info!(
+                    group = name,
+                    base = lane.base,
+                    "a consumer group becomes the lane with its name"
+                );
+            }
+            return self.put_group(group.clone()).await.map(|()| true);
+        }
+        let leadership = Leadership::current(replica)?;
+        write(&leadership, isolation_change(replica, &leadership, name, lane).await?).await?;
+        if self.refused_lanes.lock().insert(name.clone()) {
+            tracing::warn!(
+                event = "setting-differs",
+                subject = name,
+                base = lane.base,
+                "this cluster uses the name of a lane or of its base group in another way, so this broker group has no \
+                 such lane: let that consumer group catch up, or give its application another one"
+            );
+        }
+        Ok(false)
+    }
+
+    /// Ends the isolation of a lane that this broker group has never had, and that the cluster has deleted at `deleted_ms`.
+    ///
+    /// # Errors
+    /// This member is not the leader, or the change is not stored.
+    pub async fn forget_refused_lane(&self, name: &str, deleted_ms: i64) -> Result<(), Error> {
+        let _turn = in_time(self.turn.lock()).await?;
+        self.refused_lanes.lock().remove(name);
+        if self.replica.state().groups.is_lane(name) {
+            return Ok(());
+        }
+        let leadership = Leadership::current(&self.replica)?;
+        write(&leadership, isolation_after_deletion(&self.replica, name, Some(deleted_ms))?).await
+    }
+}
+
+/// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. A lane gets no earlier messages
+/// and only a share of the later ones, so the group has to be at the end of its topics, and the base group has to read them too.
+/// An ended lane gets nothing.
+fn may_become_lane(replica: &Replica, name: &str, lane: Lane<'_>) -> bool {
+    let state = replica.state();
+    let is_at_end = |topic: &Topic| {
+        (0..topic.queues()).all(|queue_id| {
+            let stored = QueueReader::new(replica, &topic.name, queue_id).unexpired();
+            state.offsets.get(name, &topic.name, queue_id).unwrap_or(0).max(stored.start) >= stored.end
+        })
+    };
+    let is_covered = |topic: &String| {
+        is_retry_queue(topic)
+            || !lane.has_ended
+                && state.is_reader(lane.base, topic)
+                && state.topics.get(topic).is_some_and(|topic| is_at_end(&topic))
+    };
+    !state.groups.is_lane(lane.base)
+        && state.groups.get(name).is_none_or(|known| {
+            let topics =
+                BTreeSet::from_iter(state.offsets.of_group(name).into_iter().map(|commit| commit.topic));
+            *known == SubscriptionGroup::new(name)
+                && state.lanes.lane_set_of(name).is_none()
+                && topics.iter().all(is_covered)
+        })
+}
