@@ -323,12 +323,13 @@ impl Answer {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum LaneOffer {
-    Present(Vec<OfferedLane>),
-    /// These lanes, which the receiver has refused, exist no more.
-    Deleted {
-        names: Vec<String>,
-        time_ms: i64,
+    Present {
+        lanes: Vec<OfferedLane>,
+        /// True if the giver may have missed a deletion. The receiver then stores only the isolations, which a later offer can end.
+        may_be_outdated: bool,
     },
+    /// These lanes, which the receiver may have refused, exist no more.
+    Deleted { names: BTreeSet<String>, time_ms: i64 },
 }
 
 /// A place in the records of one broker group.

@@ -74,8 +74,8 @@ pub trait MemberPort: Send + Sync {
     fn is_in_use(&self, subject: Subject, since_ms: i64) -> Outcome<'_, bool>;
     /// Deletes an ended lane at once, and gives its messages to its base group.
     fn vacate_lane<'a>(&'a self, name: &'a str, missed: MissedDeletion) -> Outcome<'a, ()>;
-    /// Returns false if this broker group refuses the lane.
-    fn take_lane(&self, lane: OfferedLane, conflicts_elsewhere: bool) -> Outcome<'_, bool>;
+    /// Returns false if this broker group refuses the lane, as it does with one that is `in_doubt`.
+    fn take_lane(&self, lane: OfferedLane, in_doubt: bool) -> Outcome<'_, bool>;
     /// Ends the isolation of a deleted lane whose name this broker group uses in another way.
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()>;
     /// Stores the present offsets of the lanes, from which [`Self::vacate_lane`] hands their messages back. Earlier ones stay.

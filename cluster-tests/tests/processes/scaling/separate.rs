@@ -175,8 +175,8 @@ fn run_alone(cluster: &mut Cluster, commands: &[&str]) {
     stop(cluster.processes.remove(&4).unwrap());
 }
 
-/// Sends a test message as soon as broker-x takes one, and checks that only the lane gets it.
-fn check_first_message_of_broker_x(cluster: &Cluster) {
+/// Sends a test message as soon as broker-x takes one.
+fn send_first_test_message(cluster: &Cluster) {
     let fields = json!({ "a": "shop", "b": "Sales", "c": "TBW102", "d": "1", "e": "0", "f": "0", "g": "1000", "h": "0", "i": "env\u{1}1\u{2}" });
     let send = encode_request(request::SEND_MESSAGE_V2, &fields, b"fake");
     wait_until("the first send", || {
@@ -184,11 +184,11 @@ fn check_first_message_of_broker_x(cluster: &Cluster) {
             call_over(&mut stream, &send, TIMEOUT).is_ok_and(|answer| answer.code == 0)
         })
     });
-    wait_until("the lane", || {
-        cluster.json(1, "group show trial")["brokers"] == json!(["broker-a", "broker-x"])
-    });
+}
+
+fn check_test_message(cluster: &Cluster) {
+    wait_until("the test message", || cluster.run(1, "receive Sales --group trial").1.contains("fake"));
     assert!(!cluster.succeed(1, "receive Sales --group ledger").contains("fake"));
-    assert!(cluster.succeed(1, "receive Sales --group trial").contains("fake"));
 }
 
 #[test]
@@ -199,40 +199,98 @@ fn broker_group_that_has_run_alone_knows_the_lanes_before_it_takes_a_message_and
     run_alone(&mut cluster, &history);
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
-    check_first_message_of_broker_x(&cluster);
+    send_first_test_message(&cluster);
+    check_test_message(&cluster);
     cluster.kill(4);
     fs::remove_dir_all(cluster.folder.path("n4")).unwrap();
     cluster.folder.expect("restore alone --dir n4 --id 4 --broker broker-x", 0, "");
     found_separately(&mut cluster, &name_servers);
-    check_first_message_of_broker_x(&cluster);
+    send_first_test_message(&cluster);
+    check_test_message(&cluster);
 }
 
-#[test]
-fn cluster_whose_application_has_the_name_of_a_foreign_lane_takes_that_lane_on_no_broker_group() {
+/// Returns a cluster whose application "trial" reads "Stock" on broker-b, and that broker-x has joined with an isolated lane of that name.
+fn with_foreign_lane(before_join: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
+    cluster.start(&[5]);
     for command in [
-        "cluster add-broker broker-b --yes",
+        "cluster add-broker broker-b --replicas 1 --yes",
+        // The deletion of an earlier consumer group says nothing about the lane.
+        "group create trial",
+        "group delete trial --yes",
         "topic create Stock --queues 1 --broker broker-b",
         "send Stock first",
         "receive Stock --group trial",
+        // The base group never reads this topic, so the application cannot be taken for the lane's own consumers.
+        "topic create Parts --queues 1 --broker broker-b",
+        "send Parts first",
+        "receive Parts --group trial",
     ] {
         cluster.succeed(1, command);
     }
     let lane = "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true";
     run_alone(&mut cluster, &["group create ledger", lane]);
+    before_join(&mut cluster);
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the warning", || FOUNDERS.into_iter().any(|node| has_refused_lane(&cluster, node)));
+    cluster
+}
+
+fn has_refused_lane(cluster: &Cluster, node: u64) -> bool {
+    fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap().contains("has no such lane")
+}
+
+/// Checks that the application gets its messages on a broker group, and that the base group gets no test message there.
+fn check_refused_lane(cluster: &Cluster, broker: &str) {
+    cluster.run(1, &format!("topic create Stock --queues 1 --broker {broker}"));
+    cluster.succeed(1, &format!("send Stock for-{broker} --queue {broker}/0"));
+    cluster.succeed(1, &format!("send Stock fake --property env=1 --queue {broker}/0"));
+    for (group, gets_tests) in [("trial", true), ("ledger", false)] {
+        let received = cluster.succeed(1, &format!("receive Stock --group {group}"));
+        assert!(received.contains(&format!("for-{broker}")), "{group}: {received}");
+        assert_eq!(received.contains("fake"), gets_tests, "{group}: {received}");
+    }
+}
+
+#[test]
+fn cluster_whose_application_has_the_name_of_a_foreign_lane_keeps_only_its_isolation_on_all_broker_groups() {
+    let mut cluster = with_foreign_lane(|_| {});
+    check_refused_lane(&cluster, "broker-a");
+    stop(cluster.processes.remove(&4).unwrap());
+    cluster.succeed(1, "cluster add-broker broker-c --yes");
+    check_refused_lane(&cluster, "broker-c");
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
     cluster.wait_until_ready(4);
-    cluster.succeed(1, "cluster add-broker broker-c --yes");
     wait_until("the offers", || {
-        cluster.json(1, "group show ledger")["brokers"]
-            == json!(["broker-a", "broker-b", "broker-c", "broker-x"])
+        cluster.run(4, "group change trial --max-retries 16 --broker broker-x").0 == 0
     });
-    for broker in ["broker-a", "broker-c"] {
-        cluster.succeed(1, &format!("topic create Stock --queues 1 --broker {broker}"));
-        cluster.succeed(1, &format!("send Stock for-{broker} --queue {broker}/0"));
-    }
-    let received = cluster.succeed(1, "receive Stock --group trial");
-    assert!(received.contains("for-broker-a") && received.contains("for-broker-c"), "{received}");
+    check_refused_lane(&cluster, "broker-c");
+}
+
+#[test]
+fn foreign_lane_is_refused_while_the_broker_group_of_an_application_with_its_name_is_down() {
+    let mut cluster = with_foreign_lane(|cluster| cluster.kill(5));
+    cluster.start(&[5]);
+    wait_until("the offer to broker-b", || has_refused_lane(&cluster, 5));
+    check_refused_lane(&cluster, "broker-a");
+}
+
+#[test]
+fn broker_group_that_joins_while_the_first_one_is_down_gets_the_isolations_from_another() {
+    let mut cluster = with_isolated_lane();
+    cluster.start(&[5]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    run_alone(
+        &mut cluster,
+        &["topic create Sales --queues 1", "send Sales real", "receive Sales --group ledger"],
+    );
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    let name_servers = format!("{};{}", cluster.name_servers(), cluster.address(5, PortKind::NameServer));
+    found_separately(&mut cluster, &name_servers);
+    send_first_test_message(&cluster);
+    cluster.start(&FOUNDERS);
+    check_test_message(&cluster);
 }

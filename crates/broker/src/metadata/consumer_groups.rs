@@ -32,7 +32,7 @@ pub struct ConsumerGroupRegistry {
     pub(super) replica: Arc<Replica>,
     pub(super) dynamic_config: Arc<DynamicConfigStore>,
     pub(super) topics: Arc<TopicRegistry>,
-    lanes: LaneChecks,
+    pub(super) lanes: LaneChecks,
     pub unused_lanes: UnusedLanes,
     pub drains: DrainBoard,
     /// The lanes of other broker groups of which this member has warned that their names are taken here.

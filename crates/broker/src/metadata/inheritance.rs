@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::add_entry;
-use super::isolation::inherit_isolation;
+use super::isolation::{inherit_isolation, put_isolation};
 use crate::error::{Error, LimitReached};
-use crate::state::{ConfigOverride, Isolation, RequestMode, State, SubscriptionGroup, Topic};
+use crate::leader::Leadership;
+use crate::state::{ConfigOverride, Isolation, Named, RequestMode, State, SubscriptionGroup, Topic};
 
 /// These settings describe the condition of one broker group: that it is drained, or that it was restored.
 pub const OWN_SETTINGS: [&str; 2] = ["brokerPermission", "expiryPaused"];
@@ -23,6 +24,8 @@ pub enum Definition {
     RequestMode(RequestMode),
     Topic(Topic),
     Isolation(Isolation),
+    /// The isolation of a lane that the cluster has refused.
+    RefusedLane(Isolation),
 }
 
 impl Definition {
@@ -34,8 +37,13 @@ impl Definition {
         let groups = state.groups.all().into_iter().map(Arc::unwrap_or_clone).map(Self::Group);
         let modes = state.request_modes.all().into_iter().map(Arc::unwrap_or_clone).map(Self::RequestMode);
         let present = state.isolations.all().into_iter().filter(|isolation| isolation.end.is_none());
-        let partial = present.filter(|isolation| !isolation.is_whole).map(Arc::unwrap_or_clone);
-        settings.chain(groups).chain(modes).chain(partial.map(Self::Isolation)).collect()
+        let isolations = present.map(Arc::unwrap_or_clone).filter_map(|isolation| {
+            match state.groups.base_of(&isolation.lane) == isolation.base {
+                true => (!isolation.is_whole).then_some(Self::Isolation(isolation)),
+                false => Some(Self::RefusedLane(isolation)),
+            }
+        });
+        settings.chain(groups).chain(modes).chain(isolations).collect()
     }
 
     /// Returns the isolations that have to go with these messages to another broker group. Each message comes with the time
@@ -66,6 +74,11 @@ impl ConsumerGroupRegistry {
             Definition::Group(group) => self.inherit_group(group).await,
             Definition::Topic(topic) => self.topics.add_topic_if_missing(Purpose::Ordinary, topic).await,
             Definition::Isolation(isolation) => Box::pin(inherit_isolation(replica, isolation)).await,
+            Definition::RefusedLane(isolation) if state.isolations.has(isolation.name()) => Ok(()),
+            Definition::RefusedLane(isolation) => {
+                let isolation = isolation.moved_to(Isolation::HERE);
+                Box::pin(put_isolation(state, &Leadership::current(replica)?, isolation)).await
+            }
             Definition::RequestMode(mode) => {
                 let modes = &state.request_modes;
                 add_entry(replica, modes, Purpose::Ordinary, mode, max, LimitReached::RequestModes).await

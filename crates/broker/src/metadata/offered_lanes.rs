@@ -13,7 +13,6 @@ use crate::error::{Error, LimitReached};
 use crate::leader::{Leadership, in_time};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::is_retry_queue;
-use crate::replica::Replica;
 use crate::state::delivery_attributes::Lane;
 use crate::state::{Isolation, State, SubscriptionGroup, Topic};
 
@@ -48,24 +47,37 @@ impl OfferedLane {
         state.groups.base_of(self.name()) == self.base.name
     }
 
-    /// Returns true if a broker group uses the name of this lane or of its base group in another way.
-    pub fn conflicts_with(&self, replica: &Replica) -> bool {
-        !self.is_in(replica.state())
-            && self.group.lane().is_none_or(|lane| !may_become_lane(replica, self.name(), lane))
+    /// Returns the names of the deleted lanes whose isolations a broker group still keeps.
+    pub fn deleted_in(state: &State) -> BTreeSet<String> {
+        let all = state.isolations.all();
+        let names = |has_ended: bool| -> BTreeSet<_> {
+            all.iter()
+                .filter(|known| known.end.is_some() == has_ended)
+                .map(|known| known.lane.clone())
+                .collect()
+        };
+        let mut deleted = &names(true) - &names(false);
+        deleted.retain(|name| !state.groups.is_lane(name));
+        deleted
     }
 }
 
 impl ConsumerGroupRegistry {
-    /// Adds a lane and its base group. `conflicts_elsewhere` is true if another broker group of this cluster cannot take it. Returns
-    /// false if the lane is refused.
+    /// Returns true if this broker group uses the name of a lane or of its base group in another way.
+    pub fn conflicts_with(&self, offer: &OfferedLane) -> bool {
+        !offer.is_in(self.replica.state())
+            && offer.group.lane().is_none_or(|lane| !self.may_become_lane(offer.name(), lane))
+    }
+
+    /// Adds a lane and its base group. Returns false if the lane is refused, which it always is if it is `in_doubt`.
     ///
     /// # Errors
     /// A table is full, or this member is not the leader.
-    pub async fn take_lane(&self, offer: OfferedLane, conflicts_elsewhere: bool) -> Result<bool, Error> {
+    pub async fn take_lane(&self, offer: OfferedLane, in_doubt: bool) -> Result<bool, Error> {
         let OfferedLane { base, group, partial } = offer;
         let Some(lane) = group.lane() else { return Ok(false) };
         self.inherit_group(base).await?;
-        let is_taken = self.inherit_lane(&group, lane, conflicts_elsewhere).await?;
+        let is_taken = self.inherit_lane(&group, lane, in_doubt).await?;
         if let Some(isolation) = partial {
             inherit_isolation(&self.replica, isolation).await?;
         }
@@ -86,7 +98,7 @@ impl ConsumerGroupRegistry {
         &self,
         group: &SubscriptionGroup,
         lane: Lane<'_>,
-        conflicts_elsewhere: bool,
+        in_doubt: bool,
     ) -> Result<bool, Error> {
         let replica = &self.replica;
         let groups = &replica.state().groups;
@@ -95,7 +107,7 @@ impl ConsumerGroupRegistry {
         if groups.base_of(name) == lane.base {
             return Ok(true);
         }
-        if !conflicts_elsewhere && may_become_lane(replica, name, lane) {
+        if !in_doubt && self.may_become_lane(name, lane) {
             if groups.has(name) {
                 tracing::info!(
                     group = name,
@@ -112,8 +124,9 @@ impl ConsumerGroupRegistry {
                 event = "setting-differs",
                 subject = name,
                 base = lane.base,
-                "this cluster uses the name of a lane or of its base group in another way, so this broker group has no \
-                 such lane: let that consumer group catch up, or give its application another one"
+                "this broker group has no such lane, because its name or that of its base group is used in another way, \
+                 or because a broker group does not answer: start all broker groups, and let a consumer group with that \
+                 name catch up, or give its application another one"
             );
         }
         Ok(false)
@@ -132,31 +145,38 @@ impl ConsumerGroupRegistry {
         let leadership = Leadership::current(&self.replica)?;
         write(&leadership, isolation_after_deletion(&self.replica, name, Some(deleted_ms))?).await
     }
-}
 
-/// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. A lane gets no earlier messages
-/// and only a share of the later ones, so the group has to be at the end of its topics, and the base group has to read them too.
-/// An ended lane gets nothing.
-fn may_become_lane(replica: &Replica, name: &str, lane: Lane<'_>) -> bool {
-    let state = replica.state();
-    let is_at_end = |topic: &Topic| {
-        (0..topic.queues()).all(|queue_id| {
-            let stored = QueueReader::new(replica, &topic.name, queue_id).unexpired();
-            state.offsets.get(name, &topic.name, queue_id).unwrap_or(0).max(stored.start) >= stored.end
-        })
-    };
-    let is_covered = |topic: &String| {
-        is_retry_queue(topic)
-            || !lane.has_ended
-                && state.is_reader(lane.base, topic)
-                && state.topics.get(topic).is_some_and(|topic| is_at_end(&topic))
-    };
-    !state.groups.is_lane(lane.base)
-        && state.groups.get(name).is_none_or(|known| {
-            let topics =
-                BTreeSet::from_iter(state.offsets.of_group(name).into_iter().map(|commit| commit.topic));
+    /// Returns true if a consumer group is missing, or if early consumers of a lane may have created it. A lane gets no earlier messages
+    /// and only a share of the later ones, so the group has to be at the end of its topics, and the base group has to read them too.
+    /// An ended lane gets nothing.
+    fn may_become_lane(&self, name: &str, lane: Lane<'_>) -> bool {
+        let replica = &self.replica;
+        let state = replica.state();
+        let is_at_end = |topic: &Topic| {
+            (0..topic.queues()).all(|queue_id| {
+                let stored = QueueReader::new(replica, &topic.name, queue_id).unexpired();
+                state.offsets.get(name, &topic.name, queue_id).unwrap_or(0).max(stored.start) >= stored.end
+            })
+        };
+        let is_covered = |topic: &str| {
+            is_retry_queue(topic)
+                || !lane.has_ended
+                    && state.is_reader(lane.base, topic)
+                    && state.topics.get(topic).is_some_and(|topic| is_at_end(&topic))
+        };
+        let could_be_lane = |known: Arc<SubscriptionGroup>| {
+            let commits = state.offsets.of_group(name);
+            let audience = self.lanes.subscriptions.audience(name, None);
+            let variants = audience.iter().flat_map(|audience| audience.variants.iter());
+            let subscribed =
+                variants.flat_map(|variant| variant.topics()).filter(|topic| state.topics.has(topic));
+            let topics: BTreeSet<_> =
+                commits.iter().map(|commit| commit.topic.as_str()).chain(subscribed).collect();
             *known == SubscriptionGroup::new(name)
                 && state.lanes.lane_set_of(name).is_none()
-                && topics.iter().all(is_covered)
-        })
+                && !audience.as_ref().is_some_and(|audience| audience.is_broadcasting())
+                && topics.into_iter().all(is_covered)
+        };
+        !state.groups.is_lane(lane.base) && state.groups.get(name).is_none_or(could_be_lane)
+    }
 }

@@ -155,6 +155,10 @@ impl QueueLookup {
             return None;
         }
         let start = state.lanes.lane_set_of(group).and_then(|lane_set| lane_set.start_of(group));
+        // The isolation of a lane that was refused at first is older than the lane.
+        let isolated_from =
+            state.isolation_of(group).map_or(u64::MAX, |present| present.start.physical_offset);
+        let start = start.map(|start| start.min(isolated_from));
         let stored = queue.unexpired();
         Some(start.map_or(stored.end, |start| queue.offset_from(start).unwrap_or(stored.start)))
     }

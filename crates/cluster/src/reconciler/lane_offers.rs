@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_broker::metadata::OfferedLane;
-use raftmq_broker::state::SubjectKind;
+use raftmq_broker::state::{RecordSet, SubjectKind};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
@@ -21,8 +21,8 @@ use crate::records::{View, roster, unavailable};
 
 /// An operator's change waits this long while another broker group gets the lanes. The next round goes on with the missing ones.
 const OFFER_PATIENCE: Duration = Duration::from_secs(3);
-/// The receiver waits this long for the other broker groups of its cluster.
-const CONFLICTS_PATIENCE: Duration = Duration::from_secs(1);
+/// The receiver waits this long for the other broker groups of its cluster, which is less than an operator's change waits.
+const CONFLICTS_PATIENCE: Duration = Duration::from_millis(700);
 /// A request has this many lanes at most, so that it is answered within its time limit.
 const LANES_PER_REQUEST_MAX: usize = 32;
 
@@ -35,6 +35,8 @@ pub(super) struct LaneOffers<'a> {
     pub(super) peers: &'a Peers<'a>,
     pub(super) member: &'a Member,
     pub(super) versions: &'a OfferedVersions,
+    /// True if another broker group may know of a lane's deletion that this one has missed.
+    pub(super) may_be_outdated: bool,
 }
 
 impl LaneOffers<'_> {
@@ -46,10 +48,10 @@ impl LaneOffers<'_> {
         self.refused_by(peer).is_some()
     }
 
-    /// Only the first broker group offers the refused lanes again.
-    pub(super) fn repeats_offer(&self, peer: &str) -> bool {
+    /// Returns true if this is a first broker group, and a peer lacks some of its lanes. The other broker groups make only one offer.
+    pub(super) fn owes_offer(&self, peer: &str) -> bool {
         self.peers.cluster_groups.first_group == self.member.name()
-            && self.refused_by(peer).is_some_and(|lanes| !lanes.is_empty())
+            && self.refused_by(peer).map_or_else(|| self.peers.is_separate(peer), |lanes| !lanes.is_empty())
     }
 
     pub(super) fn has_changes_for(&self, peer: &str) -> bool {
@@ -69,12 +71,11 @@ impl LaneOffers<'_> {
 
     /// A repetition has only the lanes that the peer has refused.
     async fn send(&self, peer: &str) -> Result<(), Problem> {
-        let Self { peers, member, .. } = self;
+        let Self { peers, member, may_be_outdated, .. } = *self;
         let is_deleted = |name: &str| {
-            let records = member.records(|set| {
-                [member.name(), peer].map(|holder| View::new(set, holder).of(&SubjectKind::Group.named(name)))
-            });
-            records.iter().any(|records| records.last().is_some_and(|newest| is_deletion(newest)))
+            let records =
+                member.records(|set| View::new(set, member.name()).of(&SubjectKind::Group.named(name)));
+            records.last().is_some_and(|newest| is_deletion(newest))
         };
         let recorder = member.recorder();
         let earlier = self.refused_by(peer);
@@ -82,14 +83,15 @@ impl LaneOffers<'_> {
         lanes.retain(|lane| {
             earlier.as_ref().is_none_or(|names| names.contains(lane.name())) && !is_deleted(lane.name())
         });
-        let deleted = earlier.iter().flatten().filter(|name| !member.state().groups.is_lane(name));
-        let deleted = Vec::from_iter(deleted.cloned());
-        let deletions = deleted
+        // Before the first offer, the peer can have got isolations from other broker groups.
+        let mut names = earlier.clone().unwrap_or_else(|| OfferedLane::deleted_in(member.state()));
+        names.retain(|name| !member.state().groups.is_lane(name));
+        let deletions = (!names.is_empty()).then(|| LaneOffer::Deleted { names, time_ms: recorder.now_ms() });
+        let additions = lanes
             .chunks(LANES_PER_REQUEST_MAX)
-            .map(|names| LaneOffer::Deleted { names: names.to_vec(), time_ms: recorder.now_ms() });
-        let additions = lanes.chunks(LANES_PER_REQUEST_MAX).map(|lanes| LaneOffer::Present(lanes.to_vec()));
+            .map(|lanes| LaneOffer::Present { lanes: lanes.to_vec(), may_be_outdated });
         let mut refused = BTreeSet::new();
-        for call in Vec::from_iter(deletions.chain(additions).map(Call::OfferLanes)) {
+        for call in Vec::from_iter(deletions.into_iter().chain(additions).map(Call::OfferLanes)) {
             refused.extend(peers.brokers.call::<Vec<String>>(&peers.directory, peer, &call).await?);
         }
         if earlier.as_ref() == Some(&refused) {
@@ -99,7 +101,7 @@ impl LaneOffers<'_> {
         recorder.note(vec![offer]).await.map_err(unavailable)
     }
 
-    /// Makes this broker group known to a peer. Before that one answers, it offers the refused lanes again.
+    /// Makes this broker group known to a peer. Before that one answers, it makes the offer that it owes.
     pub(super) async fn introduce(&self, peer: &str) -> Result<(), Problem> {
         let Self { peers, member, .. } = self;
         let writer = member.name().to_owned();
@@ -116,15 +118,30 @@ impl LaneOffers<'_> {
         join_all(givers.map(|giver| Box::pin(self.introduce(giver)))).await.iter().all(Result::is_ok)
     }
 
-    /// Returns true if a peer is the first broker group of another cluster, and has not offered its lanes yet.
-    pub(super) fn awaits_offer_of(&self, peer: &str) -> bool {
+    /// Returns true if a peer is the first broker group of another cluster, and has yet to offer its lanes, or to repeat that after a restore.
+    /// A silent one is awaited only until this cluster has had any offer, because all broker groups that have met have the same lanes.
+    pub(super) fn awaits_offer_of(&self, peer: &str, has_answered: bool) -> bool {
         let Self { peers, member, .. } = self;
-        let is_current = |set: &_| {
-            let has_merged = |ms: i64| !peers.unmerged(set, member.name(), ms.cast_unsigned()).contains(peer);
-            member.restored_ms().is_none_or(has_merged)
-                && roster::refused_lanes(set, peer, member.name()).is_some()
+        let own = member.name();
+        let is_awaited = |set: &RecordSet| {
+            let lacks_offer =
+                |giver: &str, receiver: &str| roster::refused_lanes(set, giver, receiver).is_none();
+            let is_stranger =
+                |receiver: &str| roster::names(set).iter().all(|giver| lacks_offer(giver, receiver));
+            let is_unmerged = |ms: i64| peers.unmerged(set, own, ms.cast_unsigned()).contains(peer);
+            let is_first = roster::is_upgraded(set, peer);
+            // A new broker group needs a moment to note that it is a first one.
+            let is_new = roster::entered_at(set, peer).is_some() && !roster::is_seeded(set, peer);
+            roster::is_in_service(set, peer) != Some(false)
+                && match has_answered {
+                    true => {
+                        (is_first || is_new)
+                            && (lacks_offer(peer, own) || member.restored_ms().is_some_and(is_unmerged))
+                    }
+                    false => is_first && is_stranger(own) && is_stranger(&peers.cluster_groups.first_group),
+                }
         };
-        peers.is_separate(peer) && member.records(|set| roster::is_upgraded(set, peer) && !is_current(set))
+        peer != own && peers.is_separate(peer) && !member.is_copy() && member.records(is_awaited)
     }
 
     /// Answers [`Call::OfferLanes`] with the names of the refused lanes.
@@ -136,11 +153,11 @@ impl LaneOffers<'_> {
                     self.member.forget_refused_lane(&name, time_ms).await?;
                 }
             }
-            LaneOffer::Present(lanes) => {
+            LaneOffer::Present { lanes, may_be_outdated } => {
                 let conflicts = self.conflicts_elsewhere(&lanes).await;
                 for lane in lanes {
                     let name = lane.name().to_owned();
-                    if !self.member.take_lane(lane, conflicts.contains(&name)).await? {
+                    if !self.member.take_lane(lane, may_be_outdated || conflicts.contains(&name)).await? {
                         refused.push(name);
                     }
                 }
@@ -150,24 +167,20 @@ impl LaneOffers<'_> {
     }
 
     /// Returns the lanes that another broker group of this cluster cannot take. An application that uses such a name there can get
-    /// queues here at any time, and would then see only the lane's share of them. A silent broker group may have a backlog of any
-    /// consumer group that exists here.
+    /// queues here at any time, and would then see only the lane's share of them. A silent broker group may use any name.
     async fn conflicts_elsewhere(&self, lanes: &[OfferedLane]) -> BTreeSet<String> {
         let Self { peers, member, .. } = self;
         let missing = Vec::from_iter(lanes.iter().filter(|lane| !lane.is_in(member.state())).cloned());
         if missing.is_empty() {
             return BTreeSet::new();
         }
-        let existing = missing.iter().map(OfferedLane::name).filter(|name| member.state().groups.has(name));
-        let existing = Vec::from_iter(existing.map(str::to_owned));
+        let all = Vec::from_iter(missing.iter().map(|lane| lane.name().to_owned()));
         let call = Call::LaneConflicts(missing);
         let others = peers.cluster_groups.all().filter(|name| *name != member.name());
         let queries = others.map(|name| {
             timeout(CONFLICTS_PATIENCE, Box::pin(peers.brokers.call(&peers.directory, name, &call)))
         });
         let answers = join_all(Vec::from_iter(queries)).await.into_iter();
-        answers
-            .flat_map(|answer| answer.ok().and_then(Result::ok).unwrap_or_else(|| existing.clone()))
-            .collect()
+        answers.flat_map(|answer| answer.ok().and_then(Result::ok).unwrap_or_else(|| all.clone())).collect()
     }
 }

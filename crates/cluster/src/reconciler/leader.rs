@@ -1,6 +1,8 @@
 //! [`Reconciler`]: the leader of each broker group merges the records of all others every second, and applies them. It makes no
 //! difference whether its broker group was running, down, cut off or restored.
 
+mod catching_up;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +13,10 @@ use raftmq_api::{Problem, ProblemKind, Request};
 use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, Subject, SubjectKind};
 use serde_json::Value;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::apply::Applier;
-use super::checks::{is_deletion, is_temporary, is_valid};
+use super::checks::{is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
 use super::lane_offers::{LaneOffers, OfferedVersions};
@@ -32,10 +34,6 @@ use crate::records::{Reach, View, is_of_users, roster, unavailable};
 const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// An operator's change waits this long for the records of other broker groups.
 const MERGE_PATIENCE: Duration = Duration::from_secs(1);
-/// The clients of a returning broker group wait this long for the records of the others, which may be down.
-const RETURN_PATIENCE: Duration = Duration::from_millis(1500);
-/// They wait this long for the first offer of lanes from a separately founded broker group that has answered.
-const FIRST_OFFER_PATIENCE: Duration = Duration::from_secs(10);
 /// An answer has this many records of its change at most. The broker groups fetch the others.
 const SENT_RECORDS_MAX: usize = 64;
 
@@ -63,6 +61,8 @@ struct Peer {
     applied_version: Option<u64>,
     /// The time at which that has last happened.
     heard_at: Option<Instant>,
+    /// The time of the last answer of any of its members.
+    answered_at: Option<Instant>,
 }
 
 pub(crate) struct Reconciler<'a> {
@@ -109,7 +109,7 @@ impl Reconciler<'_> {
         member.replica().set_reconciled(applied.is_ok() && (has_heard || member.is_copy()));
         self.update_lane_checkpoints(began).await?;
         self.note_merges(&peers).await?;
-        if applied.is_ok() && has_heard && self.unmerged_since_restore(&peers).is_empty() {
+        if applied.is_ok() {
             self.give_lanes_to_separate_groups(&peers, began, searches).await;
         }
         if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
@@ -122,55 +122,6 @@ impl Reconciler<'_> {
         applied
     }
 
-    /// Fetches what a broker group has missed before it returned at `returned_at`. Returns true once its consumer groups and
-    /// deletions are up to date, as far as the others have answered. Slow commits of its own do not count as their silence.
-    pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
-        let Self { brokers, member, memory } = self;
-        let recorder = member.recorder();
-        if !member.replica().knows_other_groups() && !self.meets_others().await {
-            return true;
-        }
-        if recorder.enter(recorder.next_version()).await.is_err() {
-            return false;
-        }
-        let hear_all = async {
-            let peers = Peers::find(brokers).await;
-            self.merge_all(&peers, false).await.is_ok()
-                && self.lane_offers(&peers).ask_for_refused().await
-                && member
-                    .records(|set| peers.expected(set))
-                    .iter()
-                    .all(|name| self.has_heard(name, returned_at))
-        };
-        memory.asked_at.lock().take_if(|at| *at < returned_at);
-        let asked_at = *memory.asked_at.lock().get_or_insert_with(Instant::now);
-        let deadline = asked_at + RETURN_PATIENCE;
-        let has_merged = Instant::now() >= deadline || timeout_at(deadline, hear_all).await != Ok(false);
-        if asked_at.elapsed() < FIRST_OFFER_PATIENCE && self.awaits_lanes(returned_at) {
-            return false;
-        }
-        if memory.peers.lock().values().any(|peer| peer.found_ahead_at >= Some(returned_at)) {
-            return false;
-        }
-        let is_behind = member.state().records.read(|stored| {
-            let mut pending = stored.pending.iter().filter_map(|number| stored.set.get(*number));
-            pending.any(|record| record.subject.kind == SubjectKind::Group || is_deletion(record))
-        });
-        has_merged
-            && (!is_behind || self.apply_pending().await.is_ok())
-            && (!self.may_miss_deletions(returned_at) || member.store_lane_checkpoints().await.is_ok())
-    }
-
-    /// Returns true if the name servers list a broker with which this broker group could exchange records.
-    async fn meets_others(&self) -> bool {
-        let peers = Peers::listed_in(self.brokers, self.brokers.latest_directory().await);
-        if !self.has_stranger(&peers) {
-            return false;
-        }
-        self.member.replica().group().wait_for_first_feature_level().await;
-        self.member.recorder().is_enabled()
-    }
-
     fn has_stranger(&self, peers: &Peers<'_>) -> bool {
         let known = self.member.records(roster::names);
         peers.listed().any(|name| name != self.member.name() && !known.contains(name))
@@ -180,14 +131,6 @@ impl Reconciler<'_> {
     fn has_heard(&self, broker: &str, since: Instant) -> bool {
         broker == self.member.name()
             || self.memory.peers.lock().get(broker).is_some_and(|peer| peer.heard_at >= Some(since))
-    }
-
-    /// Returns true if a broker group that has answered since some time still has to offer its lanes.
-    fn awaits_lanes(&self, since: Instant) -> bool {
-        let peers = Peers::unlisted(self.brokers);
-        let is_awaited =
-            |name: &String| self.has_heard(name, since) && self.lane_offers(&peers).awaits_offer_of(name);
-        self.member.records(roster::names).iter().filter(|name| *name != self.member.name()).any(is_awaited)
     }
 
     /// Returns true if a broker group that can delete a lane has been silent since some time. These are the first broker group and
@@ -254,6 +197,7 @@ impl Reconciler<'_> {
             let mut known = self.memory.peers.lock();
             let peer = known.entry(name.to_owned()).or_default();
             peer.merged = page.next;
+            peer.answered_at = Some(Instant::now());
             if !page.has_more {
                 peer.found_ahead_at = None;
                 peer.heard_at = page.is_of_leader.then(Instant::now).or(peer.heard_at);
@@ -356,13 +300,14 @@ impl Reconciler<'_> {
     /// Only the broker groups that have answered since `round_began` get them, so that a stopped one holds up no change. The first broker
     /// group offers the refused ones again with each search, and after each change of a consumer group.
     async fn give_lanes_to_separate_groups(&self, peers: &Peers<'_>, round_began: Instant, searches: bool) {
-        let offers = self.lane_offers(peers);
+        let mut offers = self.lane_offers(peers);
+        offers.may_be_outdated |= !self.has_heard(&peers.cluster_groups.first_group, round_began);
         let is_ready = |name: &&str| peers.is_separate(name) && self.has_heard(name, round_began);
         for name in Vec::from_iter(peers.listed().filter(|name| *name != self.member.name()).filter(is_ready))
         {
             if !offers.has_offered(name) {
                 let _ = timeout(MERGE_PATIENCE, Box::pin(offers.introduce(name))).await;
-            } else if !(offers.repeats_offer(name) && (searches || offers.has_changes_for(name))) {
+            } else if !(offers.owes_offer(name) && (searches || offers.has_changes_for(name))) {
                 continue;
             }
             let _ = offers.offer(&self.memory.turn.lock().await, name).await;
@@ -377,7 +322,7 @@ impl Reconciler<'_> {
         if !refusers.is_empty() {
             let peers = Peers::find(self.brokers).await;
             let offers = self.lane_offers(&peers);
-            let due = refusers.iter().filter(|peer| offers.repeats_offer(peer));
+            let due = refusers.iter().filter(|peer| offers.owes_offer(peer));
             let sent = Vec::from_iter(due.map(|peer| Box::pin(offers.offer(turn, peer))));
             let _ = timeout(MERGE_PATIENCE, join_all(sent)).await;
         }
@@ -390,7 +335,8 @@ impl Reconciler<'_> {
     }
 
     fn lane_offers<'a>(&'a self, peers: &'a Peers<'a>) -> LaneOffers<'a> {
-        LaneOffers { peers, member: self.member, versions: &self.memory.offered }
+        let may_be_outdated = !self.unmerged_since_restore(peers).is_empty();
+        LaneOffers { peers, member: self.member, versions: &self.memory.offered, may_be_outdated }
     }
 
     async fn seed_groups_of_settings(&self, peers: &Peers<'_>) -> Result<(), Problem> {
@@ -569,7 +515,7 @@ impl Reconciler<'_> {
         let Some(awaited) = awaited else {
             let applied = self.apply_pending().await;
             let offers = self.lane_offers(&peers);
-            if applied.is_ok() && offers.repeats_offer(writer) {
+            if applied.is_ok() && offers.owes_offer(writer) {
                 offers.offer(&self.memory.turn.lock().await, writer).await?;
             }
             return Ok(Some(applied.map(|()| Value::Null)));
@@ -586,8 +532,14 @@ impl Reconciler<'_> {
     pub(crate) async fn act_alone(&self, request: Request) -> Result<Value, Problem> {
         let recorder = self.member.recorder();
         let values = Values::of_any(&request, recorder.now_ms(), &*self.brokers.node.settings);
-        if values.is_none() || !self.member.knows_others() {
+        if values.is_none() {
             return self.member.act(request, Reach::Own).await;
+        }
+        if !self.member.knows_others() {
+            let output = self.member.act(request, Reach::Own).await?;
+            // The entry tells a joining broker group to wait for the lanes, even before the first round. That round makes up for a failure.
+            let _ = recorder.enter(recorder.next_version()).await;
+            return Ok(output);
         }
         let turn = self.memory.turn.lock().await;
         let changed = values.as_ref().map(|values| values.subject.clone());

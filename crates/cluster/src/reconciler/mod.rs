@@ -7,7 +7,7 @@
 //! | `deleted_lanes` | removes the lanes whose deletion a broker group has missed |
 //! | `checks` | tells late records, deletions and passing failures from the others |
 //! | `retention` | recognizes the values that would let stored messages expire |
-//! | `leader` | a leader's rounds, and its part in an operator's change |
+//! | `leader` | a leader's rounds, its return, and its part in an operator's change |
 //! | `seeding` | gives a new broker group the definitions from before its time |
 //! | `lane_offers` | exchanges lanes with the broker groups that were founded separately |
 //! | `forgotten` | extends a restored first broker group's changes to the broker groups that its backup lacks |

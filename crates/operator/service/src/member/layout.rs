@@ -75,7 +75,7 @@ impl LocalMember {
 
     pub(super) fn lane_conflicts(&self, lanes: &[OfferedLane]) -> Result<Vec<String>, Problem> {
         self.leadership()?;
-        let conflicting = lanes.iter().filter(|lane| lane.conflicts_with(self.broker().replica()));
+        let conflicting = lanes.iter().filter(|lane| self.broker().consumer_groups().conflicts_with(lane));
         Ok(conflicting.map(|lane| lane.name().to_owned()).collect())
     }
 

@@ -158,9 +158,9 @@ impl MemberPort for LocalMember {
         Box::pin(async move { self.broker().vacate_lane(name, missed).await.map_err(problem_of) })
     }
 
-    fn take_lane(&self, lane: OfferedLane, conflicts_elsewhere: bool) -> Outcome<'_, bool> {
+    fn take_lane(&self, lane: OfferedLane, in_doubt: bool) -> Outcome<'_, bool> {
         let groups = self.broker().consumer_groups();
-        Box::pin(async move { groups.take_lane(lane, conflicts_elsewhere).await.map_err(problem_of) })
+        Box::pin(async move { groups.take_lane(lane, in_doubt).await.map_err(problem_of) })
     }
 
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()> {
