@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use raftmq_broker::consume::owed::PassReason;
 use raftmq_broker::consume::resets::OffsetTarget;
-use raftmq_broker::metadata::{Definition, GroupChange};
+use raftmq_broker::metadata::{Definition, GroupChange, OfferedLane};
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::retain::deletion::{LaneName, MissedDeletion};
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_ISOLATED, LANE_RULE};
@@ -447,7 +447,7 @@ async fn base_group_gets_no_message_of_a_lane_whose_name_is_taken_until_that_nam
     let broker = &new.broker.context.broker;
     let groups = broker.consumer_groups();
     groups.change_group(&GroupChange { retry_max_times: Some(1), ..GroupChange::new("L") }).await.unwrap();
-    for lane in raftmq_broker::metadata::OfferedLane::all_of(&old.state) {
+    for lane in OfferedLane::all_of(&old.state) {
         assert!(!groups.take_lane(lane, false).await.unwrap());
     }
     producer.store(&["test", "paid"]).await;
@@ -456,6 +456,20 @@ async fn base_group_gets_no_message_of_a_lane_whose_name_is_taken_until_that_nam
     delete(&new, "L").await.unwrap();
     send_test(&mut producer, "later", LATER_MS).await;
     assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["later"]);
+    old.stop().await;
+    new.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_application_that_has_not_committed_yet_keeps_the_name_of_an_offered_lane() {
+    let (old, _, _stable) = start().await;
+    let (new, _) = start_with(&[]).await;
+    store_topic(&new.broker.context.broker, raftmq_broker::state::Topic::new("T", 1, 6)).await.unwrap();
+    let _application = Puller::push(&new, "L", "application", &[("T", "*")]).await;
+    let groups = new.broker.context.broker.consumer_groups();
+    let lane = OfferedLane::all_of(&old.state).remove(0);
+    assert!(groups.conflicts_with(&lane));
+    assert!(!groups.take_lane(lane, false).await.unwrap());
     old.stop().await;
     new.stop().await;
 }
