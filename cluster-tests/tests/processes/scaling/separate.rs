@@ -294,3 +294,34 @@ fn broker_group_that_joins_while_the_first_one_is_down_gets_the_isolations_from_
     cluster.start(&FOUNDERS);
     check_test_message(&cluster);
 }
+
+#[test]
+fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion() {
+    let mut cluster = with_isolated_lane();
+    cluster.start(&[5]);
+    for command in [
+        "cluster add-broker broker-b --replicas 1 --yes",
+        "backup backups",
+        "group change trial --end-lane --yes",
+    ] {
+        cluster.succeed(1, command);
+    }
+    wait_until("the deletion", || {
+        cluster.run(1, "group delete trial --yes");
+        !cluster.succeed(1, "group list").contains("trial")
+    });
+    run_alone(
+        &mut cluster,
+        &["topic create Sales --queues 1", "send Sales real", "receive Sales --group ledger"],
+    );
+    cluster.kill(5);
+    cluster.restore_first_group("");
+    cluster.wait_until_ready(1);
+    let name_server = cluster.address(1, PortKind::NameServer).to_string();
+    found_separately(&mut cluster, &name_server);
+    wait_until("the offer", || has_refused_lane(&cluster, 4));
+    send_first_test_message(&cluster);
+    assert!(!reaches_ledger(&cluster, "env=1"));
+    cluster.start(&[5]);
+    wait_until("the end of the isolation", || reaches_ledger(&cluster, "env=1"));
+}

@@ -47,8 +47,8 @@ impl OfferedLane {
         state.groups.base_of(self.name()) == self.base.name
     }
 
-    /// Returns the names of the deleted lanes whose isolations a broker group still keeps.
-    pub fn deleted_in(state: &State) -> BTreeSet<String> {
+    /// Returns the names of the lanes that have only ended isolations, as those that were deleted do.
+    pub fn formerly_isolated(state: &State) -> BTreeSet<String> {
         let all = state.isolations.all();
         let names = |has_ended: bool| -> BTreeSet<_> {
             all.iter()
@@ -56,9 +56,7 @@ impl OfferedLane {
                 .map(|known| known.lane.clone())
                 .collect()
         };
-        let mut deleted = &names(true) - &names(false);
-        deleted.retain(|name| !state.groups.is_lane(name));
-        deleted
+        &names(true) - &names(false)
     }
 }
 

@@ -84,8 +84,9 @@ impl LaneOffers<'_> {
             earlier.as_ref().is_none_or(|names| names.contains(lane.name())) && !is_deleted(lane.name())
         });
         // Before the first offer, the peer can have got isolations from other broker groups.
-        let mut names = earlier.clone().unwrap_or_else(|| OfferedLane::deleted_in(member.state()));
-        names.retain(|name| !member.state().groups.is_lane(name));
+        let mut names = earlier.clone().unwrap_or_else(|| OfferedLane::formerly_isolated(member.state()));
+        // A lane that is deleted late keeps its name for a while.
+        names.retain(|name| !member.state().groups.is_lane(name) || is_deleted(name));
         let deletions = (!names.is_empty()).then(|| LaneOffer::Deleted { names, time_ms: recorder.now_ms() });
         let additions = lanes
             .chunks(LANES_PER_REQUEST_MAX)
