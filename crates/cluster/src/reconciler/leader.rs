@@ -152,7 +152,7 @@ impl Reconciler<'_> {
         }
     }
 
-    /// Only a search asks the brokers that have had no records so far.
+    /// Only a search or a return asks the brokers that have had no records so far.
     async fn merge_all(&self, peers: &Peers<'_>, searches: bool) -> Result<(), Problem> {
         let recorder = self.member.recorder();
         recorder.enter(recorder.next_version()).await.map_err(unavailable)?;

@@ -1,4 +1,4 @@
-//! What a returning broker group has to learn before it serves its clients.
+//! A returning broker group fetches the records and lanes that it has missed, because its clients must not be served without them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -82,7 +82,7 @@ impl Reconciler<'_> {
         names
     }
 
-    /// The rounds do the same, but each of them waits for the broker groups that are down.
+    /// Asks for the offers at once, because a round first waits for the broker groups that are down.
     async fn ask_for_lanes(&self, givers: &BTreeSet<String>) -> Result<(), Problem> {
         let peers = Peers::find(self.brokers).await;
         let offers = self.lane_offers(&peers);
