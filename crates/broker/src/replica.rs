@@ -88,11 +88,13 @@ impl Replica {
     }
 
     /// Returns true if another broker group may know of a change that this one has missed.
-    pub(crate) fn may_lack_changes(&self) -> bool {
-        self.reconciled_term.load(Ordering::Relaxed) != self.role.borrow().term && self.knows_other_groups()
+    pub fn may_lack_changes(&self) -> bool {
+        self.reconciled_term.load(Ordering::Relaxed) != self.role.borrow().term
+            && self.has_seen_other_brokers()
     }
 
-    pub fn knows_other_groups(&self) -> bool {
+    /// Returns true if the records name another broker, even one without records of its own, such as RocketMQ.
+    pub fn has_seen_other_brokers(&self) -> bool {
         self.state.records.read(|stored| {
             let mut names = stored.set.of_kind(SubjectKind::Broker).map(|record| &record.subject.name);
             names.next().is_some_and(|first| names.any(|name| name != first))

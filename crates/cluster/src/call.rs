@@ -193,6 +193,15 @@ impl Call {
         }
     }
 
+    /// Returns the definitions that this call copies from another broker group.
+    pub(crate) fn definitions_mut(&mut self) -> Option<&mut Vec<Definition>> {
+        match self {
+            Self::AddQueues(added) => Some(&mut added.shape.definitions),
+            Self::Adopt { definitions, .. } | Self::Inherit(definitions) => Some(definitions),
+            _ => None,
+        }
+    }
+
     pub fn is_action(&self) -> bool {
         self.action_name().is_some()
     }
@@ -578,6 +587,9 @@ pub struct MemberReport {
     /// The broker groups that have not answered since this one was restored. Only a leader reports them.
     #[serde(default)]
     pub unmerged: Vec<String>,
+    /// The isolated lanes of which this broker group has only the isolation, each with its base group. Only a leader reports them.
+    #[serde(default)]
+    pub refused_lanes: Vec<(String, String)>,
     /// Only a leader reports them.
     #[serde(default)]
     pub filling_tables: Vec<FillingTable>,

@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     /// Executes a call on a member of this node. Every action comes this way, so that a change of metadata gets its records.
-    pub async fn answer(&self, member: &Member, call: Call) -> Answer {
+    pub async fn answer(&self, member: &Member, mut call: Call) -> Answer {
         // Only a node that knows of the change keeps tools from opening the new queues.
         if matches!(call, Call::AddQueues(_))
             && self.brokers.node.layout().is_some_and(|layout| layout.running_change().is_none())
@@ -81,7 +81,12 @@ impl Cluster {
             Box::pin(FirstGroup::newest_layout(&self.brokers)).await;
         }
         let reconciler = || self.reconcilers.of(&self.brokers, member);
+        let screened = match call.definitions_mut() {
+            Some(definitions) => Box::pin(reconciler().screen_lanes(definitions)).await,
+            None => Ok(()),
+        };
         let result = match call {
+            _ if let Err(problem) = screened => Err(problem),
             Call::Record { request, listed, except } => {
                 Box::pin(reconciler().record(*request, listed, except)).await.map(|recorded| json!(recorded))
             }

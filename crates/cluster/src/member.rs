@@ -140,7 +140,7 @@ impl Member {
         self.recorder().read(read)
     }
 
-    /// Returns true if the records name another broker group.
+    /// Returns true if this broker group exchanges records with another.
     pub(crate) fn knows_others(&self) -> bool {
         self.records(|set| roster::has_others(set, self.name()))
     }

@@ -70,6 +70,8 @@ pub struct NamesrvConfig {
     pub translation: Option<Arc<dyn AddressTranslation>>,
     /// Queries for routes wait until this long after the start. A route that lacks a running broker would move sharding keys.
     pub route_delay: Duration,
+    /// The first broker group of the node that contains this name server.
+    pub own_broker: Option<String>,
 }
 
 impl NamesrvConfig {
@@ -83,6 +85,7 @@ impl NamesrvConfig {
             access: None,
             translation: None,
             route_delay: Duration::ZERO,
+            own_broker: None,
         }
     }
 }
@@ -117,15 +120,7 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
         NamesrvSettings::new(timeout_ms, addr.port()),
         kv,
     );
-    let task = tokio::spawn(server::run(
-        acceptor,
-        config.clients_max,
-        handler,
-        config.access.clone(),
-        config.translation.clone(),
-        config.route_delay,
-        world.clone(),
-    ));
+    let task = tokio::spawn(server::run(acceptor, handler, config.clone(), world.clone()));
     tracing::info!(%addr, "name server started");
     Ok(Namesrv { addr, task })
 }

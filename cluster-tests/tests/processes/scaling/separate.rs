@@ -2,6 +2,10 @@
 
 use super::*;
 
+/// After these commands, "ledger" reads "Sales" and has no backlog.
+const SALES_HISTORY: [&str; 3] =
+    ["topic create Sales --queues 1", "send Sales real", "receive Sales --group ledger"];
+
 /// Returns a cluster in which "ledger" has the isolated lane "trial".
 fn with_isolated_lane() -> Cluster {
     let mut cluster = Cluster::new();
@@ -61,10 +65,7 @@ fn consumer_group_that_has_read_on_a_separately_founded_broker_group_becomes_the
     stop(cluster.processes.remove(&4).unwrap());
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
-    wait_until("the warning", || {
-        let log = fs::read_to_string(cluster.folder.path("n4.log")).unwrap();
-        log.lines().any(|line| line.contains("setting-differs") && line.contains("unrelated"))
-    });
+    wait_until("the warning", || refusals(&cluster, 4).contains("unrelated"));
     wait_until("the route", || cluster.run(1, "topic show Sales").0 == 0);
     check_lane_in_sales(&cluster);
     // As lanes, these groups would not have got their messages.
@@ -86,9 +87,7 @@ fn with_taken_lane_name() -> Cluster {
     run_alone(&mut cluster, &history);
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
-    wait_until("the warning", || {
-        fs::read_to_string(cluster.folder.path("n4.log")).unwrap().contains("setting-differs")
-    });
+    wait_until("the warning", || has_refused_lane(&cluster, 4));
     wait_until("the route", || cluster.run(1, "topic show Sales").0 == 0);
     cluster
 }
@@ -194,9 +193,7 @@ fn check_test_message(cluster: &Cluster) {
 #[test]
 fn broker_group_that_has_run_alone_knows_the_lanes_before_it_takes_a_message_and_again_after_a_restore() {
     let mut cluster = with_isolated_lane();
-    let history =
-        ["topic create Sales --queues 1", "send Sales real", "receive Sales --group ledger", "backup alone"];
-    run_alone(&mut cluster, &history);
+    run_alone(&mut cluster, &[&SALES_HISTORY[..], &["backup alone"]].concat());
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
     send_first_test_message(&cluster);
@@ -238,8 +235,14 @@ fn with_foreign_lane(before_join: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
+/// Returns a node's warnings about the lanes that it has refused.
+fn refusals(cluster: &Cluster, node: u64) -> String {
+    let log = fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap();
+    log.lines().filter(|line| line.contains("setting-differs") && line.contains("has no such lane")).collect()
+}
+
 fn has_refused_lane(cluster: &Cluster, node: u64) -> bool {
-    fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap().contains("has no such lane")
+    !refusals(cluster, node).is_empty()
 }
 
 /// Checks that the application gets its messages on a broker group, and that the base group gets no test message there.
@@ -283,10 +286,7 @@ fn broker_group_that_joins_while_the_first_one_is_down_gets_the_isolations_from_
     let mut cluster = with_isolated_lane();
     cluster.start(&[5]);
     cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
-    run_alone(
-        &mut cluster,
-        &["topic create Sales --queues 1", "send Sales real", "receive Sales --group ledger"],
-    );
+    run_alone(&mut cluster, &SALES_HISTORY);
     FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
     let name_servers = format!("{};{}", cluster.name_servers(), cluster.address(5, PortKind::NameServer));
     found_separately(&mut cluster, &name_servers);
@@ -295,12 +295,16 @@ fn broker_group_that_joins_while_the_first_one_is_down_gets_the_isolations_from_
     check_test_message(&cluster);
 }
 
-#[test]
-fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion() {
+/// Returns a cluster whose first broker group is restored from before the deletion of its lane, of which only the stopped broker-b
+/// on node 5 knows. Then broker-x has joined, and has put the lane off.
+fn with_outdated_lane() -> Cluster {
     let mut cluster = with_isolated_lane();
     cluster.start(&[5]);
     for command in [
         "cluster add-broker broker-b --replicas 1 --yes",
+        "topic create Stock --queues 1 --broker broker-a",
+        "send Stock fake --property env=1",
+        "receive Stock --group trial",
         "backup backups",
         "group change trial --end-lane --yes",
     ] {
@@ -310,18 +314,108 @@ fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion(
         cluster.run(1, "group delete trial --yes");
         !cluster.succeed(1, "group list").contains("trial")
     });
-    run_alone(
-        &mut cluster,
-        &["topic create Sales --queues 1", "send Sales real", "receive Sales --group ledger"],
-    );
+    run_alone(&mut cluster, &SALES_HISTORY);
     cluster.kill(5);
     cluster.restore_first_group("");
     cluster.wait_until_ready(1);
     let name_server = cluster.address(1, PortKind::NameServer).to_string();
     found_separately(&mut cluster, &name_server);
     wait_until("the offer", || has_refused_lane(&cluster, 4));
+    cluster
+}
+
+#[test]
+fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion_although_the_lane_has_consumers()
+ {
+    let mut cluster = with_outdated_lane();
     send_first_test_message(&cluster);
     assert!(!reaches_ledger(&cluster, "env=1"));
+    let subscription = json!({ "topic": "Stock", "subString": "*", "expressionType": "TAG" });
+    let consumer =
+        json!({ "groupName": "trial", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription] });
+    let heartbeat = json!({ "clientID": "tester", "consumerDataSet": [consumer] }).to_string();
+    let heartbeat = encode_request(request::HEART_BEAT, &json!({}), heartbeat.as_bytes());
+    let mut connection = TcpStream::connect(cluster.client_address(1, 10_911)).unwrap();
+    connection.write_all(&heartbeat).unwrap();
+    wait_until("the consumer", || cluster.run(1, "client list").1.contains("tester"));
+    cluster.start(&[5]);
+    wait_until("the end of the isolation", || {
+        connection.write_all(&heartbeat).unwrap();
+        reaches_ledger(&cluster, "env=1")
+    });
+}
+
+#[test]
+fn topic_does_not_bring_a_lane_that_may_have_been_deleted() {
+    let mut cluster = with_outdated_lane();
+    wait_until("the topic", || cluster.run(1, "topic create Stock --queues 1 --broker broker-x").0 == 0);
     cluster.start(&[5]);
     wait_until("the end of the isolation", || reaches_ledger(&cluster, "env=1"));
+}
+
+#[test]
+fn topic_does_not_bring_a_lane_whose_name_an_application_of_the_cluster_has() {
+    let cluster = with_foreign_lane(|_| {});
+    for command in [
+        "topic create Sales --queues 1 --broker broker-x",
+        "send Sales fake --property env=1",
+        "receive Sales --group trial",
+    ] {
+        cluster.succeed(4, command);
+    }
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-a");
+    check_refused_lane(&cluster, "broker-a");
+}
+
+#[test]
+fn isolation_without_a_lane_is_reported_and_can_be_deleted_only_after_its_giver_is_given_up() {
+    let mut cluster = with_outdated_lane();
+    let is_reported = |cluster: &Cluster| cluster.run(4, "status").1.contains("group delete trial");
+    wait_until("the finding", || is_reported(&cluster));
+    // Only broker-x is left, and its own name server lets the operator reach it.
+    cluster.kill(1);
+    stop(cluster.processes.remove(&4).unwrap());
+    let own = cluster.address(4, PortKind::NameServer).to_string();
+    found_separately(&mut cluster, &own);
+    cluster.wait_until_ready(4);
+    let gets_test_message = || {
+        cluster.succeed(4, "send Sales fake --property env=1");
+        cluster.succeed(4, "receive Sales --group ledger").contains("fake")
+    };
+    assert_ne!(cluster.run(4, "group delete trial --yes").0, 0);
+    assert!(!gets_test_message());
+    cluster.succeed(4, "cluster retire-broker broker-a --force --yes");
+    assert!(is_reported(&cluster) && !gets_test_message());
+    cluster.succeed(4, "group delete trial --yes");
+    assert!(gets_test_message());
+    wait_until("the end of the finding", || !is_reported(&cluster));
+}
+
+#[test]
+fn deletion_of_an_ordinary_consumer_group_leaves_the_isolation_of_the_lane_with_its_name() {
+    let mut cluster = with_taken_lane_name();
+    // The giver would otherwise offer the lane again.
+    stop(cluster.processes.remove(&4).unwrap());
+    let deletion = ["group delete trial --broker broker-x --yes", "send Sales fake --property env=1"];
+    run_alone(&mut cluster, &deletion);
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    cluster.wait_until_ready(4);
+    wait_until("the route", || cluster.run(1, "send Sales real").0 == 0);
+    let received = cluster.succeed(1, "receive Sales --group ledger");
+    assert!(received.contains("real") && !received.contains("fake"), "{received}");
+}
+
+#[test]
+fn broker_group_that_first_starts_together_with_the_cluster_waits_for_its_lanes() {
+    let mut cluster = with_isolated_lane();
+    run_alone(&mut cluster, &SALES_HISTORY);
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    let name_servers = cluster.name_servers();
+    for node in FOUNDERS {
+        cluster.spawn(node, &format!("--found {}", cluster.peers(FOUNDERS)));
+    }
+    found_separately(&mut cluster, &name_servers);
+    send_first_test_message(&cluster);
+    check_test_message(&cluster);
 }

@@ -41,7 +41,7 @@ pub struct ForgetfulConsumer<C> {
 impl<C: Connection> Broker<C> {
     fn loses_saved(&self, client: &Client<C>) -> bool {
         // Clients keep their route while their only broker group is down.
-        client.version < FIRST_JAVA_THAT_REMEMBERS && self.replica.knows_other_groups()
+        client.version < FIRST_JAVA_THAT_REMEMBERS && self.replica.has_seen_other_brokers()
     }
 
     fn is_forgetful(&self, client: &Client<C>, kind: ConsumeType) -> bool {

@@ -69,6 +69,23 @@ impl ConsumerGroupRegistry {
     /// # Errors
     /// The change breaks a rule or a limit, or this member is not the leader.
     pub async fn change_group(&self, change: &GroupChange) -> Result<(), Error> {
+        self.change_checked_group(change, |_, _| Ok(())).await
+    }
+
+    /// Like [`Self::change_group`], for a tool that changes each broker group by itself, and leaves out those that it cannot reach.
+    ///
+    /// # Errors
+    /// As for [`Self::change_group`], or an absent broker group would get the change wrong.
+    pub async fn change_group_for_tool(&self, change: &GroupChange) -> Result<(), Error> {
+        self.change_checked_group(change, |before, after| self.lanes.check_name_for_isolation(before, after))
+            .await
+    }
+
+    async fn change_checked_group(
+        &self,
+        change: &GroupChange,
+        check: impl FnOnce(Option<&SubscriptionGroup>, &SubscriptionGroup) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let groups = &self.replica.state().groups;
         let apply =
             |before: Option<&SubscriptionGroup>| change.apply(before, self.topics.queues_per_topic_max);
@@ -83,6 +100,7 @@ impl ConsumerGroupRegistry {
         }
         let before = groups.get(&change.name);
         let mut group = apply(before.as_deref())?;
+        check(before.as_deref(), &group)?;
         self.lanes.check(before.as_deref(), &group)?;
         // A new lane gives up a message when its base group would.
         if let Some(base) = group
@@ -95,17 +113,6 @@ impl ConsumerGroupRegistry {
         }
         tracing::info!(group = group.name, "creating or changing a subscription group");
         self.put_group(group).await
-    }
-
-    /// Like [`Self::change_group`], for a tool that changes each broker group by itself, and leaves out those that it cannot reach.
-    ///
-    /// # Errors
-    /// As for [`Self::change_group`], or an absent broker group would get the change wrong.
-    pub async fn change_group_for_tool(&self, change: &GroupChange) -> Result<(), Error> {
-        let before = self.replica.state().groups.get(&change.name);
-        let after = change.apply(before.as_deref(), self.topics.queues_per_topic_max)?;
-        self.lanes.check_name_for_isolation(before.as_deref(), &after)?;
-        self.change_group(change).await
     }
 
     /// Checks that consumers may join a consumer group.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::add_entry;
 use super::isolation::{inherit_isolation, put_isolation};
+use super::offered_lanes::is_of_refused_lane;
 use crate::error::{Error, LimitReached};
 use crate::leader::Leadership;
 use crate::state::{ConfigOverride, Isolation, Named, RequestMode, State, SubscriptionGroup, Topic};
@@ -38,12 +39,19 @@ impl Definition {
         let modes = state.request_modes.all().into_iter().map(Arc::unwrap_or_clone).map(Self::RequestMode);
         let present = state.isolations.all().into_iter().filter(|isolation| isolation.end.is_none());
         let isolations = present.map(Arc::unwrap_or_clone).filter_map(|isolation| {
-            match state.groups.base_of(&isolation.lane) == isolation.base {
-                true => (!isolation.is_whole).then_some(Self::Isolation(isolation)),
-                false => Some(Self::RefusedLane(isolation)),
+            match is_of_refused_lane(state, &isolation) {
+                true => Some(Self::RefusedLane(isolation)),
+                false => (!isolation.is_whole).then_some(Self::Isolation(isolation)),
             }
         });
         settings.chain(groups).chain(modes).chain(isolations).collect()
+    }
+
+    pub fn lane_name(&self) -> Option<&str> {
+        match self {
+            Self::Group(group) if group.lane().is_some() => Some(&group.name),
+            _ => None,
+        }
     }
 
     /// Returns the isolations that have to go with these messages to another broker group. Each message comes with the time

@@ -290,7 +290,11 @@ impl Deletions {
         missed: Option<MissedDeletion>,
     ) -> Result<(), Error> {
         remove_fences(leadership, self.replica.state().fences.of_base(name)).await?;
-        let isolation = isolation_after_deletion(&self.replica, name, missed.map(|missed| missed.time_ms))?;
+        // An ordinary consumer group has only its name in common with a lane that this broker group has refused.
+        let isolation = match self.replica.state().groups.is_lane(name) {
+            true => isolation_after_deletion(&self.replica, name, missed.map(|missed| missed.time_ms))?,
+            false => None,
+        };
         let is_reserved = missed.is_some_and(|missed| missed.name == LaneName::Reserved);
         let command = match self.replica.state().groups.get(name).filter(|_| is_reserved) {
             Some(lane) => {

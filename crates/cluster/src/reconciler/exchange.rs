@@ -114,6 +114,7 @@ impl<'a> Peers<'a> {
     /// Returns true for a broker group that was founded separately from this node's cluster.
     pub(crate) fn is_separate(&self, broker: &str) -> bool {
         !self.cluster_groups.contains(broker)
+            && self.brokers.running(broker).is_none()
             && self.brokers.node.layout().is_none_or(|layout| !layout.groups.contains_key(broker))
     }
 

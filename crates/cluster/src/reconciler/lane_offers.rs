@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_broker::metadata::OfferedLane;
-use raftmq_broker::state::{RecordSet, SubjectKind};
+use raftmq_broker::metadata::{Definition, OfferedLane};
+use raftmq_broker::state::{RecordSet, Scope, SubjectKind};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
@@ -125,24 +125,57 @@ impl LaneOffers<'_> {
         let Self { peers, member, .. } = self;
         let own = member.name();
         let is_awaited = |set: &RecordSet| {
-            let lacks_offer =
-                |giver: &str, receiver: &str| roster::refused_lanes(set, giver, receiver).is_none();
-            let is_stranger =
-                |receiver: &str| roster::names(set).iter().all(|giver| lacks_offer(giver, receiver));
-            let is_unmerged = |ms: i64| peers.unmerged(set, own, ms.cast_unsigned()).contains(peer);
             let is_first = roster::is_upgraded(set, peer);
+            if !has_answered {
+                let is_stranger = |receiver: &str| roster::offers_to(set, receiver).next().is_none();
+                return is_first && is_stranger(own) && is_stranger(&peers.cluster_groups.first_group);
+            }
             // A new broker group needs a moment to note that it is a first one.
             let is_new = roster::entered_at(set, peer).is_some() && !roster::is_seeded(set, peer);
-            roster::is_in_service(set, peer) != Some(false)
-                && match has_answered {
-                    true => {
-                        (is_first || is_new)
-                            && (lacks_offer(peer, own) || member.restored_ms().is_some_and(is_unmerged))
-                    }
-                    false => is_first && is_stranger(own) && is_stranger(&peers.cluster_groups.first_group),
-                }
+            let is_unmerged = |ms: i64| peers.unmerged(set, own, ms.cast_unsigned()).contains(peer);
+            (is_first || is_new)
+                && (roster::refused_lanes(set, peer, own).is_none()
+                    || member.restored_ms().is_some_and(is_unmerged))
         };
-        peer != own && peers.is_separate(peer) && !member.is_copy() && member.records(is_awaited)
+        peers.is_separate(peer)
+            && !member.is_copy()
+            && member.records(|set| roster::is_in_service(set, peer) != Some(false) && is_awaited(set))
+    }
+
+    /// Removes the lanes that this broker group has refused or knows to be deleted. Only an offer can bring those, because it checks
+    /// their names and their giver. A broker group that is being seeded takes all lanes of its own cluster.
+    pub(super) fn screen(&self, definitions: &mut Vec<Definition>) -> Result<(), Problem> {
+        let Self { peers, member, .. } = self;
+        let own = member.name();
+        let is_first = peers.cluster_groups.first_group == own;
+        if !member.recorder().is_enabled() || !is_first && !member.records(|set| roster::is_seeded(set, own))
+        {
+            return Ok(());
+        }
+        let separate = Vec::from_iter(peers.listed().filter(|peer| peers.is_separate(peer)));
+        member.records(|set| {
+            let refused = BTreeSet::from_iter(roster::offers_to(set, own).flatten());
+            let is_deleted = |name: &str| {
+                let newest = set.of_subject(&SubjectKind::Group.named(name)).map(|(_, record)| record).max();
+                newest.is_some_and(|newest| is_deletion(newest) && matches!(newest.scope, Scope::Among(_)))
+            };
+            definitions.retain(|definition| {
+                definition.lane_name().is_none_or(|name| !refused.contains(name) && !is_deleted(name))
+            });
+            let without_records = roster::without_records(set, u64::MAX);
+            let has_yet_to_offer = |peer: &&str| {
+                !without_records.contains(*peer) && roster::refused_lanes(set, peer, own).is_none()
+            };
+            let mut lanes = definitions.iter().filter_map(Definition::lane_name);
+            match separate.into_iter().find(has_yet_to_offer) {
+                Some(peer) if lanes.any(|name| !member.state().groups.is_lane(name)) => {
+                    Err(ProblemKind::Unavailable.with(format!(
+                        "{own} is still waiting for the lanes of {peer}: try again when {peer} has a leader"
+                    )))
+                }
+                _ => Ok(()),
+            }
+        })
     }
 
     /// Answers [`Call::OfferLanes`] with the names of the refused lanes.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind, Request};
+use raftmq_broker::metadata::Definition;
 use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, Subject, SubjectKind};
 use serde_json::Value;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
@@ -300,11 +301,9 @@ impl Reconciler<'_> {
     /// Only the broker groups that have answered since `round_began` get them, so that a stopped one holds up no change. The first broker
     /// group offers the refused ones again with each search, and after each change of a consumer group.
     async fn give_lanes_to_separate_groups(&self, peers: &Peers<'_>, round_began: Instant, searches: bool) {
-        let mut offers = self.lane_offers(peers);
-        offers.may_be_outdated |= !self.has_heard(&peers.cluster_groups.first_group, round_began);
+        let offers = self.lane_offers(peers);
         let is_ready = |name: &&str| peers.is_separate(name) && self.has_heard(name, round_began);
-        for name in Vec::from_iter(peers.listed().filter(|name| *name != self.member.name()).filter(is_ready))
-        {
+        for name in Vec::from_iter(peers.listed().filter(is_ready)) {
             if !offers.has_offered(name) {
                 let _ = timeout(MERGE_PATIENCE, Box::pin(offers.introduce(name))).await;
             } else if !(offers.owes_offer(name) && (searches || offers.has_changes_for(name))) {
@@ -334,8 +333,19 @@ impl Reconciler<'_> {
         self.lane_offers(&Peers::find(self.brokers).await).receive(offer).await
     }
 
+    /// Removes the lanes that must not come here with another broker group's topics, messages or consumer groups.
+    pub(crate) async fn screen_lanes(&self, definitions: &mut Vec<Definition>) -> Result<(), Problem> {
+        let groups = &self.member.state().groups;
+        if definitions.iter().filter_map(Definition::lane_name).all(|name| groups.is_lane(name)) {
+            return Ok(());
+        }
+        self.lane_offers(&Peers::find(self.brokers).await).screen(definitions)
+    }
+
     fn lane_offers<'a>(&'a self, peers: &'a Peers<'a>) -> LaneOffers<'a> {
-        let may_be_outdated = !self.unmerged_since_restore(peers).is_empty();
+        let is_first = peers.cluster_groups.first_group == self.member.name();
+        let may_be_outdated = !is_first && self.member.replica().may_lack_changes()
+            || !self.unmerged_since_restore(peers).is_empty();
         LaneOffers { peers, member: self.member, versions: &self.memory.offered, may_be_outdated }
     }
 

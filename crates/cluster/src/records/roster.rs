@@ -104,6 +104,23 @@ pub(crate) fn refused_lanes(set: &RecordSet, broker: &str, peer: &str) -> Option
     Some(String::from_utf8_lossy(&offer.value).split_whitespace().map(str::to_owned).collect())
 }
 
+/// Returns the lanes that a broker group has refused, for each offer that it has had.
+pub(crate) fn offers_to<'a>(
+    set: &'a RecordSet,
+    peer: &'a str,
+) -> impl Iterator<Item = BTreeSet<String>> + 'a {
+    names(set).into_iter().filter_map(move |broker| refused_lanes(set, &broker, peer))
+}
+
+/// Returns a first broker group that is in service, and keeps offering a lane that was refused.
+pub fn giver_of(set: &RecordSet, lane: &str) -> Option<String> {
+    names(set).into_iter().find(|broker| {
+        is_upgraded(set, broker)
+            && is_in_service(set, broker) != Some(false)
+            && !refusers_of(set, broker, lane).is_empty()
+    })
+}
+
 /// Returns the broker groups that have refused a lane of `broker`.
 pub(crate) fn refusers_of(set: &RecordSet, broker: &str, lane: &str) -> Vec<String> {
     let has_refused =

@@ -103,6 +103,11 @@ fn of_broker(broker: &Broker, reports: &[Arc<MemberReport>]) -> Vec<Finding> {
         let remedy = tr!("finding-restore-unconfirmed-remedy", other);
         found.push(Finding::new(FindingName::RestoreUnconfirmed, Warning, text, remedy));
     }
+    for (lane, base) in reports.iter().flat_map(|report| &report.refused_lanes) {
+        let text = tr!("finding-lane-refused", lane, base);
+        let remedy = tr!("finding-lane-refused-remedy", lane);
+        found.push(Finding::new(FindingName::SettingDiffers, Warning, text, remedy));
+    }
     for FillingTable { what, count, limit, remedy } in
         reports.iter().flat_map(|report| &report.filling_tables)
     {

@@ -273,7 +273,7 @@ impl Retries {
     pub(super) fn may_be_elsewhere(&self, group: &str, topic: &str) -> bool {
         let is_deleted = || self.replica.state().removals.recent.generation(topic).is_some();
         self.topics_elsewhere.of_group(group).contains(topic)
-            || self.replica.knows_other_groups() && !is_deleted()
+            || self.replica.has_seen_other_brokers() && !is_deleted()
     }
 
     /// Returns [`retried_topic`], unless the group reads a message's first topic instead of its dead letters, or the reverse. This is a

@@ -48,7 +48,7 @@ impl Retries {
             let mut readers = self.offsets.readers.present();
             let popped_elsewhere = self.topics_elsewhere.popped();
             // The search for abandoned strays goes through all offsets of the groups that pull.
-            let seeks_strays = Instant::now() >= next_stray_search && self.replica.knows_other_groups();
+            let seeks_strays = Instant::now() >= next_stray_search && self.replica.has_seen_other_brokers();
             if seeks_strays {
                 next_stray_search = Instant::now() + STRAY_SEARCH_INTERVAL;
             }

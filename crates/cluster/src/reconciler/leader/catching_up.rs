@@ -24,8 +24,11 @@ impl Reconciler<'_> {
     pub(crate) async fn catch_up(&self, returned_at: Instant) -> bool {
         let Self { brokers, member, memory } = self;
         let recorder = member.recorder();
-        if !member.replica().knows_other_groups() && !self.meets_others().await {
-            return true;
+        if !member.replica().has_seen_other_brokers() {
+            let is_early = Box::pin(brokers.expects_registrations(member.name())).await;
+            if !self.meets_others().await {
+                return !is_early;
+            }
         }
         if recorder.enter(recorder.next_version()).await.is_err() {
             return false;

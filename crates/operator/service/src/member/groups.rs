@@ -16,6 +16,7 @@ use raftmq_broker::metadata::GroupChange;
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::retain::deletion::GroupDeletion;
 use raftmq_broker::state::{SubscriptionGroup, perm, short_id};
+use raftmq_cluster::records::roster;
 use raftmq_message::child::LIGHT_QUEUE_PREFIX;
 use raftmq_message::topic::{dlq_topic, is_retry_queue};
 
@@ -369,8 +370,25 @@ impl LocalMember {
     }
 
     pub(super) async fn delete_group(&self, name: &str) -> Result<(), Problem> {
-        self.existing_group(name)?;
-        self.server.delete_group(GroupDeletion { name, with_offsets: true }).await.map_err(problem_by_reason)
+        match self.existing_group(name) {
+            Ok(_) => {
+                let deletion = GroupDeletion { name, with_offsets: true };
+                self.server.delete_group(deletion).await.map_err(problem_by_reason)
+            }
+            Err(_) if self.is_abandoned_lane(name) => self
+                .broker()
+                .consumer_groups()
+                .forget_refused_lane(name, self.now_ms())
+                .await
+                .map_err(problem_of),
+            Err(missing) => Err(missing),
+        }
+    }
+
+    /// Returns true if this broker group has only the isolation of a lane, and no other is left to tell it of the lane's deletion.
+    fn is_abandoned_lane(&self, name: &str) -> bool {
+        self.broker().consumer_groups().isolations_without_lane().iter().any(|(lane, _)| lane == name)
+            && self.server.recorder().read(|set| roster::giver_of(set, name)).is_none()
     }
 
     pub(super) fn used_lanes(&self) -> Result<Vec<String>, Problem> {

@@ -11,6 +11,7 @@ use crate::history::{SAMPLE_INTERVAL, sample_time};
 /// The lags are left out of one sample for each this many groups and offsets, which limits their share of a processor.
 const ENTRIES_PER_SAMPLE: usize = 50_000;
 const REPORTED_LOSSES_MAX: usize = 10;
+const REPORTED_LANES_MAX: usize = 10;
 
 impl LocalMember {
     pub(crate) fn report(&self) -> MemberReport {
@@ -54,7 +55,12 @@ impl LocalMember {
                     remedy: usage.remedy.into(),
                 })
             });
+        let groups = self.broker().consumer_groups();
+        let mut refused_lanes =
+            self.leadership().map(|_| groups.isolations_without_lane()).unwrap_or_default();
+        refused_lanes.truncate(REPORTED_LANES_MAX);
         MemberReport {
+            refused_lanes,
             filling_tables: filling.collect(),
             node: status.node_id,
             unmerged: self.leadership().map(|_| self.lasting.unmerged.lock().clone()).unwrap_or_default(),
