@@ -17,17 +17,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::NamesrvConfig;
 use super::address_shares::{AddressShares, Claim};
+use super::config::NamesrvConfig;
 use super::handler::RequestHandler;
 use super::numeric_routes::resolve_names;
 use super::permissions::{self, ClusterUsers, NamesrvAccess, Verdict};
 use super::translation::{AddressTranslation, translate};
 use super::user_copy::UserCopy;
 
-/// The default limit of client connections, which is a broker's. An idle connection takes about 10 KiB.
-pub(super) const CLIENTS_MAX: usize = 20_000;
-/// This many more connections are accepted, for the brokers themselves.
+/// This many connections are accepted beyond the limit for clients, for the brokers themselves.
 pub(super) const BROKER_CONNECTIONS_MAX: usize = 4096;
 /// Limits the size of a frame to the protocol's usual maximum. A registration of 32,768 topics takes about 6 MiB.
 const FRAME_BYTES_MAX: usize = frame::FRAME_LEN_MAX;

@@ -1,5 +1,7 @@
 //! Broker groups that were founded separately, and share only their name servers with the cluster.
 
+use std::time::{Duration, Instant};
+
 use super::*;
 
 /// After these commands, "ledger" reads "Sales" and has no backlog.
@@ -92,11 +94,11 @@ fn with_taken_lane_name() -> Cluster {
     cluster
 }
 
-/// Returns true if the base group gets a new message with this property.
-fn reaches_ledger(cluster: &Cluster, property: &str) -> bool {
-    cluster.succeed(1, &format!("send Sales probe --property {property}"));
-    cluster.succeed(1, "send Sales real");
-    let received = cluster.succeed(1, "receive Sales --group ledger");
+/// Returns true if the base group gets a new message with this property. The clients use a node's name servers.
+fn reaches_ledger(cluster: &Cluster, node: u64, property: &str) -> bool {
+    cluster.succeed(node, &format!("send Sales probe --property {property}"));
+    cluster.succeed(node, "send Sales real");
+    let received = cluster.succeed(node, "receive Sales --group ledger");
     assert!(received.contains("real"), "{received}");
     received.contains("probe")
 }
@@ -104,7 +106,7 @@ fn reaches_ledger(cluster: &Cluster, property: &str) -> bool {
 #[test]
 fn lane_whose_name_is_taken_on_a_separate_broker_group_is_isolated_there_and_takes_over_after_the_backlog() {
     let cluster = with_taken_lane_name();
-    assert!(!reaches_ledger(&cluster, "env=1"));
+    assert!(!reaches_ledger(&cluster, 1, "env=1"));
     let received = cluster.succeed(1, "receive Sales --group trial");
     assert!(received.contains("backlog") && received.contains("probe"), "{received}");
     // An ordinary consumer group refuses this change.
@@ -117,19 +119,19 @@ fn isolation_follows_a_lane_whose_name_is_taken_on_a_separate_broker_group() {
     let mut cluster = with_taken_lane_name();
     // The ordinary consumer group refuses these changes.
     cluster.run(1, "group change trial --lane-rule stage>0");
-    assert!(!reaches_ledger(&cluster, "stage=1") && reaches_ledger(&cluster, "env=1"));
+    assert!(!reaches_ledger(&cluster, 1, "stage=1") && reaches_ledger(&cluster, 1, "env=1"));
     cluster.succeed(1, "group change trial --lane-rule zone>0 --broker broker-a");
-    assert!(!reaches_ledger(&cluster, "zone=1"));
+    assert!(!reaches_ledger(&cluster, 1, "zone=1"));
     stop(cluster.processes.remove(&4).unwrap());
     cluster.run(1, "group change trial --lane-rule site>0");
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
     wait_until("the send", || cluster.run(1, "send Sales probe --property site=1").0 == 0);
-    assert!(!reaches_ledger(&cluster, "site=1"));
+    assert!(!reaches_ledger(&cluster, 1, "site=1"));
     cluster.run(1, "group change trial --end-lane --yes");
-    assert!(!reaches_ledger(&cluster, "site=1"));
+    assert!(!reaches_ledger(&cluster, 1, "site=1"));
     wait_until("the deletion", || cluster.run(1, "group delete trial --yes").0 == 0);
-    assert!(reaches_ledger(&cluster, "site=1"));
+    assert!(reaches_ledger(&cluster, 1, "site=1"));
     let received = cluster.succeed(1, "receive Sales --group trial");
     assert!(received.contains("backlog") && !received.contains("first"), "{received}");
 }
@@ -142,10 +144,10 @@ fn ended_lane_takes_no_consumer_group_over_and_its_isolation_ends_with_its_delet
     assert!(cluster.succeed(1, "receive Sales --group trial").contains("backlog"));
     // This command offers the lane again before it answers.
     cluster.succeed(1, "group change trial --max-retries 16 --broker broker-a");
-    assert!(!reaches_ledger(&cluster, "env=1"));
+    assert!(!reaches_ledger(&cluster, 1, "env=1"));
     assert!(cluster.succeed(1, "receive Sales --group trial").contains("real"));
     wait_until("the deletion", || cluster.run(1, "group delete trial --broker broker-a --yes").0 == 0);
-    wait_until("the end of the isolation", || reaches_ledger(&cluster, "env=1"));
+    wait_until("the end of the isolation", || reaches_ledger(&cluster, 1, "env=1"));
 }
 
 #[test]
@@ -303,9 +305,8 @@ fn with_outdated_lane() -> Cluster {
     for command in [
         "cluster add-broker broker-b --replicas 1 --yes",
         "topic create Stock --queues 1 --broker broker-a",
-        "send Stock fake --property env=1",
-        "receive Stock --group trial",
-        "backup backups",
+        "offset reset trial Stock --to first --yes",
+        "backup backups --broker broker-a",
         "group change trial --end-lane --yes",
     ] {
         cluster.succeed(1, command);
@@ -317,9 +318,12 @@ fn with_outdated_lane() -> Cluster {
     run_alone(&mut cluster, &SALES_HISTORY);
     cluster.kill(5);
     cluster.restore_first_group("");
-    cluster.wait_until_ready(1);
-    let name_server = cluster.address(1, PortKind::NameServer).to_string();
-    found_separately(&mut cluster, &name_server);
+    // Only broker-a uses the name server of broker-x, so broker-b never tells broker-x of the deletion.
+    cluster.kill(1);
+    let [first, own] = [1, 4].map(|node| cluster.address(node, PortKind::NameServer));
+    let raft = cluster.address(1, PortKind::Raft);
+    cluster.spawn(1, &format!("--peers 1={raft} --namesrv {first};{own} --segment-size 1MiB"));
+    found_separately(&mut cluster, &own.to_string());
     wait_until("the offer", || has_refused_lane(&cluster, 4));
     cluster
 }
@@ -329,7 +333,7 @@ fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion_
  {
     let mut cluster = with_outdated_lane();
     send_first_test_message(&cluster);
-    assert!(!reaches_ledger(&cluster, "env=1"));
+    assert!(!reaches_ledger(&cluster, 4, "env=1"));
     let subscription = json!({ "topic": "Stock", "subString": "*", "expressionType": "TAG" });
     let consumer =
         json!({ "groupName": "trial", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription] });
@@ -341,7 +345,7 @@ fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion_
     cluster.start(&[5]);
     wait_until("the end of the isolation", || {
         connection.write_all(&heartbeat).unwrap();
-        reaches_ledger(&cluster, "env=1")
+        reaches_ledger(&cluster, 4, "env=1")
     });
 }
 
@@ -349,8 +353,9 @@ fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion_
 fn topic_does_not_bring_a_lane_that_may_have_been_deleted() {
     let mut cluster = with_outdated_lane();
     wait_until("the topic", || cluster.run(1, "topic create Stock --queues 1 --broker broker-x").0 == 0);
+    assert_eq!(cluster.run(4, "group change trial --max-retries 3 --broker broker-x").0, 3);
     cluster.start(&[5]);
-    wait_until("the end of the isolation", || reaches_ledger(&cluster, "env=1"));
+    wait_until("the end of the isolation", || reaches_ledger(&cluster, 4, "env=1"));
 }
 
 #[test]
@@ -372,22 +377,13 @@ fn isolation_without_a_lane_is_reported_and_can_be_deleted_only_after_its_giver_
     let mut cluster = with_outdated_lane();
     let is_reported = |cluster: &Cluster| cluster.run(4, "status").1.contains("group delete trial");
     wait_until("the finding", || is_reported(&cluster));
-    // Only broker-x is left, and its own name server lets the operator reach it.
     cluster.kill(1);
-    stop(cluster.processes.remove(&4).unwrap());
-    let own = cluster.address(4, PortKind::NameServer).to_string();
-    found_separately(&mut cluster, &own);
-    cluster.wait_until_ready(4);
-    let gets_test_message = || {
-        cluster.succeed(4, "send Sales fake --property env=1");
-        cluster.succeed(4, "receive Sales --group ledger").contains("fake")
-    };
-    assert_ne!(cluster.run(4, "group delete trial --yes").0, 0);
-    assert!(!gets_test_message());
+    wait_until("the refusal", || cluster.run(4, "group delete trial --yes").0 == 3);
+    assert!(!reaches_ledger(&cluster, 4, "env=1"));
     cluster.succeed(4, "cluster retire-broker broker-a --force --yes");
-    assert!(is_reported(&cluster) && !gets_test_message());
+    assert!(is_reported(&cluster) && !reaches_ledger(&cluster, 4, "env=1"));
     cluster.succeed(4, "group delete trial --yes");
-    assert!(gets_test_message());
+    assert!(reaches_ledger(&cluster, 4, "env=1"));
     wait_until("the end of the finding", || !is_reported(&cluster));
 }
 
@@ -407,15 +403,20 @@ fn deletion_of_an_ordinary_consumer_group_leaves_the_isolation_of_the_lane_with_
 }
 
 #[test]
-fn broker_group_that_first_starts_together_with_the_cluster_waits_for_its_lanes() {
-    let mut cluster = with_isolated_lane();
+fn lone_broker_group_takes_no_message_while_another_can_still_register_at_a_starting_name_server() {
+    let mut cluster = Cluster::new();
     run_alone(&mut cluster, &SALES_HISTORY);
-    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
-    let name_servers = cluster.name_servers();
-    for node in FOUNDERS {
-        cluster.spawn(node, &format!("--found {}", cluster.peers(FOUNDERS)));
+    let name_server = cluster.address(1, PortKind::NameServer).to_string();
+    for is_silent in [true, false] {
+        let began = Instant::now();
+        if !is_silent {
+            // Without the other founders, this node registers nothing.
+            cluster.spawn(1, &format!("--found {}", cluster.peers(FOUNDERS)));
+            wait_until("the name server", || TcpStream::connect(&name_server).is_ok());
+        }
+        found_separately(&mut cluster, &name_server);
+        send_first_test_message(&cluster);
+        assert!(began.elapsed() >= Duration::from_secs(3), "silent: {is_silent}");
+        cluster.kill(4);
     }
-    found_separately(&mut cluster, &name_servers);
-    send_first_test_message(&cluster);
-    check_test_message(&cluster);
 }
