@@ -226,7 +226,6 @@ fn start_namesrv(
         // Each broker group repeats its registration twice a second, so they come one by one.
         config.route_delay = Duration::from_millis(750);
     }
-    config.own_broker = Some(args.broker_name.clone());
     config.translation = args.dev.clone().map(|addresses| addresses as _);
     if let Some(access) = &mut config.access {
         let kv = kv.clone();

@@ -9,7 +9,6 @@ use raftmq_api::text::quoted;
 use raftmq_api::{Problem, ProblemKind};
 use raftmq_remoting::body::ClusterInfo;
 use raftmq_remoting::codes::request;
-use raftmq_remoting::header::STARTING_BROKER_FIELD;
 use raftmq_remoting::{CallError, Command, Connection, ConnectionPool, Ext, fastjson};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -28,8 +27,6 @@ const NEXT_MEMBER_DELAY: Duration = Duration::from_millis(40);
 const NAME_SERVER_PATIENCE: Duration = Duration::from_millis(30);
 /// Without an earlier answer, an operation waits this long, as it would miss the brokers of other nodes.
 const FIRST_ANSWER_PATIENCE: Duration = Duration::from_secs(1);
-/// A node waits this long after its start for the name servers and broker groups that start together with it.
-const START_PATIENCE: Duration = Duration::from_secs(3);
 /// The answer of a name server is used up to this age.
 const DIRECTORY_AGE_MAX: Duration = Duration::from_secs(60);
 const ACTION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -87,7 +84,7 @@ pub struct Brokers {
     /// Connections of its own, as a name server drops the registrations of a connection that ends.
     pool: Arc<ConnectionPool>,
     name_servers: Poller<ClusterInfo>,
-    started: Instant,
+    pub(crate) started: Instant,
 }
 
 impl Brokers {
@@ -126,21 +123,6 @@ impl Brokers {
     /// Like [`Self::directory`], but waits for a slow name server instead of using its earlier answer.
     pub async fn latest_directory(&self) -> Directory {
         self.directory_within(FIRST_ANSWER_PATIENCE, true).await
-    }
-
-    /// Returns true if this node has just started, and a name server is silent or is still waiting for other broker groups than `own`.
-    pub(crate) async fn expects_registrations(&self, own: &str) -> bool {
-        let deadline = self.started + START_PATIENCE;
-        let is_starting = async |address: &String| {
-            let fields = [(STARTING_BROKER_FIELD, own)].into_iter().collect();
-            let request = Command::request(request::GET_BROKER_CLUSTER_INFO, fields);
-            let answer = timeout(FIRST_ANSWER_PATIENCE, self.ask_name_server(address, request)).await;
-            answer.ok().flatten().is_none_or(|answer| answer.ext.get(STARTING_BROKER_FIELD).is_some())
-        };
-        Instant::now() < deadline
-            && join_all(Vec::from_iter(self.node.name_servers().iter().map(is_starting)))
-                .await
-                .contains(&true)
     }
 
     async fn directory_within(&self, patience: Duration, is_for_action: bool) -> Directory {

@@ -59,6 +59,9 @@ pub trait MemberPort: Send + Sync {
     /// Sets [`MemberReport::unmerged`].
     fn set_unmerged(&self, brokers: Vec<String>);
 
+    /// Returns the name servers of this member that no node of its cluster runs.
+    fn foreign_name_servers(&self) -> BoxFuture<'_, BTreeSet<String>>;
+
     fn execute(&self, call: Call) -> BoxFuture<'static, Answer>;
     /// Executes a query on the member of this broker group that runs on another node.
     fn ask(&self, node: u64, query: Command) -> Outcome<'_, Answer>;

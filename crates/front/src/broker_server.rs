@@ -46,6 +46,7 @@ use crate::group::users::{self, Lockout, UserChangeError};
 use crate::group::{kv_changes, logins, operator_calls, spread_comparisons};
 use crate::leadership_transfer::{flush_offsets, transfer_leadership};
 use crate::metrics::BrokerMetrics;
+use crate::name_servers::roster::foreign_name_servers;
 use crate::network::client_connection::ClientConnection;
 use crate::network::grpc_connection::ConnectionState;
 use crate::network::in_flight::wait_until;
@@ -294,6 +295,11 @@ impl BrokerServer {
     /// Returns the name servers of the settings, followed by the other ones of members.
     pub fn name_servers(&self) -> Vec<String> {
         self.context.registration_status.addresses()
+    }
+
+    /// Returns those of [`Self::name_servers`] that no node of this cluster runs.
+    pub async fn foreign_name_servers(&self) -> BTreeSet<String> {
+        foreign_name_servers(&self.context).await
     }
 
     /// Returns the refused sends a second over the last 10 s, 1 min and 10 min, and their totals by reason.

@@ -2,7 +2,6 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `config` | the configuration at the start |
 //! | `table` | registered brokers and their topics |
 //! | `kv` | storage of the KV configuration |
 //! | `settings` | settings that can be changed at run time |
@@ -22,7 +21,6 @@
 )]
 
 mod address_shares;
-mod config;
 #[doc(hidden)]
 pub mod fuzzing;
 mod handler;
@@ -37,12 +35,12 @@ mod user_copy;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use raftmq_world::{Acceptor, ConnectionLimit, LimitPolicy, World};
 use tokio::task::JoinHandle;
 
-pub use config::NamesrvConfig;
 pub use kv::{KvChangeFuture, KvFile, KvStore};
 pub use permissions::{ClusterUsers, NamesrvAccess};
 pub use translation::AddressTranslation;
@@ -54,6 +52,40 @@ use table::{BrokerTable, TableLimits};
 /// Limits the number of broker names, and of members and topics per broker name. The topic limit exceeds the number of topics
 /// that fit in one registration, which is a single frame of at most 16 MiB.
 const TABLE_LIMITS: TableLimits = TableLimits { groups: 1024, members: 64, topics: 131_072 };
+
+/// Configuration of a name server.
+#[derive(Clone, Debug)]
+pub struct NamesrvConfig {
+    /// Address to listen on.
+    pub listen: SocketAddr,
+    /// A broker that has not registered for this long is removed, even if its connection is open. Brokers
+    /// register every 30 s.
+    pub broker_timeout: Duration,
+    /// The largest number of client connections. Some more are accepted, for the brokers.
+    pub clients_max: usize,
+    /// The largest number of connections from one IP address. 0 means no limit.
+    pub connections_per_address_max: usize,
+    /// `None` if requests are not checked.
+    pub access: Option<NamesrvAccess>,
+    pub translation: Option<Arc<dyn AddressTranslation>>,
+    /// Queries for routes wait until this long after the start. A route that lacks a running broker would move sharding keys.
+    pub route_delay: Duration,
+}
+
+impl NamesrvConfig {
+    /// Creates a configuration with the default timeout and limits, and without access control.
+    pub fn new(listen: SocketAddr) -> Self {
+        Self {
+            listen,
+            broker_timeout: Duration::from_secs(90),
+            clients_max: server::CLIENTS_MAX,
+            connections_per_address_max: 0,
+            access: None,
+            translation: None,
+            route_delay: Duration::ZERO,
+        }
+    }
+}
 
 /// A running name server, which stops when this value is dropped.
 #[derive(Debug)]
@@ -85,7 +117,15 @@ pub fn start(config: &NamesrvConfig, kv: Arc<dyn KvStore>, world: &World) -> any
         NamesrvSettings::new(timeout_ms, addr.port()),
         kv,
     );
-    let task = tokio::spawn(server::run(acceptor, handler, config.clone(), world.clone()));
+    let task = tokio::spawn(server::run(
+        acceptor,
+        config.clients_max,
+        handler,
+        config.access.clone(),
+        config.translation.clone(),
+        config.route_delay,
+        world.clone(),
+    ));
     tracing::info!(%addr, "name server started");
     Ok(Namesrv { addr, task })
 }
@@ -112,8 +152,6 @@ impl Drop for Namesrv {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use raftmq_remoting::body::{RegisterBrokerBody, TopicConfig};
     use raftmq_remoting::codes::{request, response};

@@ -10,7 +10,7 @@ use raftmq_access::FAILED_AUTHENTICATION_PAUSE;
 use raftmq_remoting::codes::request::{GET_BROKER_CLUSTER_INFO, GET_ROUTEINFO_BY_TOPIC};
 use raftmq_remoting::codes::response;
 use raftmq_remoting::encode::encode_command;
-use raftmq_remoting::header::{CLUSTER_WITH_USERS_FIELD, STARTING_BROKER_FIELD};
+use raftmq_remoting::header::CLUSTER_WITH_USERS_FIELD;
 use raftmq_remoting::{Command, OtherProtocol, OtherProtocolLog, frame, signature};
 use raftmq_world::{Accepted, Acceptor, Clock, Stream, World};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,14 +18,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::address_shares::{AddressShares, Claim};
-use super::config::NamesrvConfig;
 use super::handler::RequestHandler;
 use super::numeric_routes::resolve_names;
 use super::permissions::{self, ClusterUsers, NamesrvAccess, Verdict};
 use super::translation::{AddressTranslation, translate};
 use super::user_copy::UserCopy;
 
-/// This many connections are accepted beyond the limit for clients, for the brokers themselves.
+/// The default limit of client connections, which is a broker's. An idle connection takes about 10 KiB.
+pub(super) const CLIENTS_MAX: usize = 20_000;
+/// This many more connections are accepted, for the brokers themselves.
 pub(super) const BROKER_CONNECTIONS_MAX: usize = 4096;
 /// Limits the size of a frame to the protocol's usual maximum. A registration of 32,768 topics takes about 6 MiB.
 const FRAME_BYTES_MAX: usize = frame::FRAME_LEN_MAX;
@@ -42,8 +43,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For this long after startup, requests that need the KV configuration or the users wait for them. Clients have a longer timeout.
 const KV_LOAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Broker groups that start together with a name server have registered there after this time.
-const REGISTRATION_TIME: Duration = Duration::from_secs(3);
 /// Interval at which waiting requests check if the KV configuration is loaded.
 const KV_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which brokers without recent registrations are removed.
@@ -55,7 +54,6 @@ struct Server {
     access: Option<NamesrvAccess>,
     translation: Option<Arc<dyn AddressTranslation>>,
     route_delay: Duration,
-    own_broker: Option<String>,
     user_copy: UserCopy,
     clock: Arc<dyn Clock>,
     /// When the server started, on the monotonic clock.
@@ -69,8 +67,15 @@ struct Server {
 }
 
 /// Accepts connections until the task is aborted, which closes them all.
-pub(super) async fn run(acceptor: Acceptor, handler: RequestHandler, config: NamesrvConfig, world: World) {
-    let NamesrvConfig { clients_max, access, translation, route_delay, own_broker, .. } = config;
+pub(super) async fn run(
+    acceptor: Acceptor,
+    clients_max: usize,
+    handler: RequestHandler,
+    access: Option<NamesrvAccess>,
+    translation: Option<Arc<dyn AddressTranslation>>,
+    route_delay: Duration,
+    world: World,
+) {
     let needs_user_copy = access.as_ref().is_some_and(|access| access.users.is_none());
     let server = Arc::new(Server {
         network: world.network.clone(),
@@ -78,7 +83,6 @@ pub(super) async fn run(acceptor: Acceptor, handler: RequestHandler, config: Nam
         access,
         translation,
         route_delay,
-        own_broker,
         user_copy: UserCopy::default(),
         started: world.clock.monotonic(),
         clock: world.clock,
@@ -230,12 +234,6 @@ impl Server {
                     && let Some((cluster, _)) = self.users().filter(|(_, users)| users.version() > 0)
                 {
                     answer.ext.set(CLUSTER_WITH_USERS_FIELD, &cluster);
-                }
-                if let Some(broker) = request.ext.get(STARTING_BROKER_FIELD)
-                    && self.own_broker.as_deref() != Some(&*broker)
-                    && self.clock.monotonic() < self.started + REGISTRATION_TIME
-                {
-                    answer.ext.set(STARTING_BROKER_FIELD, &broker);
                 }
                 if let Some((access, caller)) = self.access.as_ref().zip(audited) {
                     let failure = answer.remark.as_deref().filter(|_| answer.code != response::SUCCESS);

@@ -403,20 +403,15 @@ fn deletion_of_an_ordinary_consumer_group_leaves_the_isolation_of_the_lane_with_
 }
 
 #[test]
-fn lone_broker_group_takes_no_message_while_another_can_still_register_at_a_starting_name_server() {
+fn lone_broker_group_takes_no_message_while_a_cluster_can_still_register_at_a_new_name_server() {
     let mut cluster = Cluster::new();
     run_alone(&mut cluster, &SALES_HISTORY);
+    // Without the other founders, this node registers nothing at its name server.
+    cluster.spawn(1, &format!("--found {}", cluster.peers(FOUNDERS)));
     let name_server = cluster.address(1, PortKind::NameServer).to_string();
-    for is_silent in [true, false] {
-        let began = Instant::now();
-        if !is_silent {
-            // Without the other founders, this node registers nothing.
-            cluster.spawn(1, &format!("--found {}", cluster.peers(FOUNDERS)));
-            wait_until("the name server", || TcpStream::connect(&name_server).is_ok());
-        }
-        found_separately(&mut cluster, &name_server);
-        send_first_test_message(&cluster);
-        assert!(began.elapsed() >= Duration::from_secs(3), "silent: {is_silent}");
-        cluster.kill(4);
-    }
+    wait_until("the name server", || TcpStream::connect(&name_server).is_ok());
+    let began = Instant::now();
+    found_separately(&mut cluster, &name_server);
+    send_first_test_message(&cluster);
+    assert!(began.elapsed() >= Duration::from_secs(3));
 }

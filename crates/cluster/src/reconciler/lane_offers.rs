@@ -124,22 +124,25 @@ impl LaneOffers<'_> {
     pub(super) fn awaits_offer_of(&self, peer: &str, has_answered: bool) -> bool {
         let Self { peers, member, .. } = self;
         let own = member.name();
-        let is_awaited = |set: &RecordSet| {
-            let is_first = roster::is_upgraded(set, peer);
-            if !has_answered {
-                let is_stranger = |receiver: &str| roster::offers_to(set, receiver).next().is_none();
-                return is_first && is_stranger(own) && is_stranger(&peers.cluster_groups.first_group);
-            }
+        let may_lead_cluster = |set: &RecordSet| {
             // A new broker group needs a moment to note that it is a first one.
             let is_new = roster::entered_at(set, peer).is_some() && !roster::is_seeded(set, peer);
+            (roster::is_upgraded(set, peer) || is_new) && roster::is_in_service(set, peer) != Some(false)
+        };
+        let lacks_offer = |set: &RecordSet| {
             let is_unmerged = |ms: i64| peers.unmerged(set, own, ms.cast_unsigned()).contains(peer);
-            (is_first || is_new)
-                && (roster::refused_lanes(set, peer, own).is_none()
-                    || member.restored_ms().is_some_and(is_unmerged))
+            let is_stranger = |receiver: &str| roster::offers_to(set, receiver).next().is_none();
+            match has_answered {
+                true => {
+                    roster::refused_lanes(set, peer, own).is_none()
+                        || member.restored_ms().is_some_and(is_unmerged)
+                }
+                false => is_stranger(own) && is_stranger(&peers.cluster_groups.first_group),
+            }
         };
         peers.is_separate(peer)
             && !member.is_copy()
-            && member.records(|set| roster::is_in_service(set, peer) != Some(false) && is_awaited(set))
+            && member.records(|set| may_lead_cluster(set) && lacks_offer(set))
     }
 
     /// Removes the lanes that this broker group has refused or knows to be deleted. Only an offer can bring those, because it checks

@@ -91,6 +91,7 @@ impl Reconciler<'_> {
         if !member.recorder().is_enabled() {
             return self.finish_upgrade_if_restored().await;
         }
+        self.note_name_servers().await?;
         let is_alone = !member.knows_others()
             && !ClusterGroups::of(&brokers.node).has_others
             && (member.restored_ms().is_none() || member.is_copy());

@@ -8,6 +8,7 @@ use raftmq_broker::state::{Record, RecordSet, Scope, SubjectKind};
 const ENTRY_PREFIX: &str = "entered/";
 const MERGED_PREFIX: &str = "merged/";
 const LANES_PREFIX: &str = "lanes/";
+const NAME_SERVERS: &str = "name servers";
 const SERVICE: &str = "service";
 const SIGHTED: &str = "sighted";
 const SEEDED: &str = "seeded";
@@ -100,8 +101,7 @@ pub(crate) fn lanes_offered(broker: &str, version: u64, peer: &str, refused: &BT
 pub(crate) fn refused_lanes(set: &RecordSet, broker: &str, peer: &str) -> Option<BTreeSet<String>> {
     let field = format!("{LANES_PREFIX}{peer}");
     let merge = newest_since(set, peer, &format!("{MERGED_PREFIX}{broker}"), 0).map(|merge| merge.version);
-    let offer = newest_since(set, broker, &field, generation_start(set, peer).max(merge.unwrap_or(0)))?;
-    Some(String::from_utf8_lossy(&offer.value).split_whitespace().map(str::to_owned).collect())
+    newest_since(set, broker, &field, generation_start(set, peer).max(merge.unwrap_or(0))).map(words_of)
 }
 
 /// Returns the lanes that a broker group has refused, for each offer that it has had.
@@ -126,6 +126,19 @@ pub(crate) fn refusers_of(set: &RecordSet, broker: &str, lane: &str) -> Vec<Stri
     let has_refused =
         |peer: &String| refused_lanes(set, broker, peer).is_some_and(|lanes| lanes.contains(lane));
     names(set).into_iter().filter(has_refused).collect()
+}
+
+/// Returns the record which says that a broker group has found no other at these name servers.
+pub(crate) fn alone_at(broker: &str, version: u64, name_servers: &[String]) -> Record {
+    about(broker, version, NAME_SERVERS, name_servers.join(" ").as_bytes())
+}
+
+pub(crate) fn name_servers_since(set: &RecordSet, broker: &str, since: u64) -> BTreeSet<String> {
+    newest_since(set, broker, NAME_SERVERS, since).map(words_of).unwrap_or_default()
+}
+
+fn words_of(record: &Record) -> BTreeSet<String> {
+    String::from_utf8_lossy(&record.value).split_whitespace().map(str::to_owned).collect()
 }
 
 pub(crate) fn service(broker: &str, version: u64, is_in_service: bool) -> Record {

@@ -36,7 +36,7 @@ pub(crate) async fn maintain_registrations(context: Arc<GroupContext>) {
                 .extract_if(.., |(known, _)| announced.former.contains(&known.address))
                 .for_each(|(_, task)| task.abort());
             let addresses: Vec<_> = configured.iter().map(|(known, _)| known.address.clone()).collect();
-            let mut wanted = without_configured(&context, &addresses, announced.present.clone()).await;
+            let mut wanted = without(&context, &addresses, announced.present.clone()).await;
             learned
                 .extract_if(.., |(known, _)| !wanted.remove(&known.address))
                 .for_each(|(_, task)| task.abort());
@@ -77,20 +77,25 @@ fn of_present_members(context: &GroupContext) -> ClusterNameServers {
     name_servers
 }
 
-/// Leaves out the name servers that the settings list, also under another name.
-async fn without_configured(
+/// Returns the name servers that no node of this cluster runs, as far as this member knows.
+pub(crate) async fn foreign_name_servers(context: &GroupContext) -> BTreeSet<String> {
+    let own = Vec::from_iter(of_present_members(context).present);
+    without(context, &own, BTreeSet::from_iter(context.registration_status.addresses())).await
+}
+
+/// Leaves the `known` name servers out of `addresses`, even if they have another name there.
+async fn without(
     context: &GroupContext,
-    configured: &[String],
-    mut announced: BTreeSet<String>,
+    known: &[String],
+    mut addresses: BTreeSet<String>,
 ) -> BTreeSet<String> {
-    announced.retain(|address| !configured.contains(address));
-    if announced.is_empty() {
-        return announced;
+    addresses.retain(|address| !known.contains(address));
+    if addresses.is_empty() {
+        return addresses;
     }
-    let configured = join_all(configured.iter().map(|address| resolve(context, address))).await;
-    let resolved = join_all(announced.iter().map(|address| resolve(context, address))).await;
-    let others =
-        announced.into_iter().zip(resolved).filter(|(_, at)| at.is_none() || !configured.contains(at));
+    let known = join_all(known.iter().map(|address| resolve(context, address))).await;
+    let resolved = join_all(addresses.iter().map(|address| resolve(context, address))).await;
+    let others = addresses.into_iter().zip(resolved).filter(|(_, at)| at.is_none() || !known.contains(at));
     others.map(|(address, _)| address).collect()
 }
 

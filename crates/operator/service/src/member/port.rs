@@ -110,6 +110,10 @@ impl MemberPort for LocalMember {
                 .all(|topic| topic.sent_queues() == 0 || !self.is_application_topic(&topic.name))
     }
 
+    fn foreign_name_servers(&self) -> BoxFuture<'_, BTreeSet<String>> {
+        Box::pin(self.server.foreign_name_servers())
+    }
+
     fn set_unmerged(&self, brokers: Vec<String>) {
         *self.lasting.unmerged.lock() = brokers;
     }

@@ -5,9 +5,6 @@ use super::header;
 /// A node adds this field to request 106. A name server that knows users then names their cluster in the same field of its
 /// answer. RocketMQ ignores the field.
 pub const CLUSTER_WITH_USERS_FIELD: &str = "clusterWithUsers";
-/// A starting broker group names itself in this field of request 106. A name server that may not list all other broker groups yet
-/// repeats the field in its answer. RocketMQ ignores the field.
-pub const STARTING_BROKER_FIELD: &str = "startingBroker";
 
 header! {
     /// Request 103: a broker registers itself and its topics.
