@@ -156,6 +156,10 @@ pub enum Call {
     OfferLanes(LaneOffer),
     /// Asks the leader for the names of those lanes that it could not take.
     LaneConflicts(Vec<OfferedLane>),
+    /// Asks the leader which of these consumer groups are lanes.
+    LanesAmong(Vec<String>),
+    /// Fails as invalid if the leader has a lane with this name, and would refuse its deletion.
+    CheckLaneDeletion(String),
     ChangeKv {
         namespace: String,
         key: String,
@@ -233,6 +237,8 @@ impl Call {
             | Self::Followed
             | Self::UsedLanes
             | Self::LaneConflicts(_)
+            | Self::LanesAmong(_)
+            | Self::CheckLaneDeletion(_)
             | Self::Consumers(_)
             | Self::Behind
             | Self::Demands

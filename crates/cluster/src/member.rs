@@ -10,7 +10,7 @@ use raftmq_api::{Problem, Request};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, OfferedLane, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, LaneCheck, OfferedLane, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, Journal, RecordSet, RoutePhase, Stage, State, Subject};
@@ -77,9 +77,9 @@ pub trait MemberPort: Send + Sync {
     fn is_in_use(&self, subject: Subject, since_ms: i64) -> Outcome<'_, bool>;
     /// Deletes an ended lane at once, and gives its messages to its base group.
     fn vacate_lane<'a>(&'a self, name: &'a str, missed: MissedDeletion) -> Outcome<'a, ()>;
-    /// Returns false if this broker group refuses the lane, as it does with one that is `in_doubt`.
-    fn take_lane(&self, lane: OfferedLane, in_doubt: bool) -> Outcome<'_, bool>;
-    /// Ends the isolation of a deleted lane whose name this broker group uses in another way.
+    /// Returns false if this broker group refuses the lane, as it does unless that has passed the `check`.
+    fn take_lane(&self, lane: OfferedLane, check: LaneCheck) -> Outcome<'_, bool>;
+    /// Ends the isolation of a deleted lane that this broker group has refused.
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()>;
     /// Stores the present offsets of the lanes, from which [`Self::vacate_lane`] hands their messages back. Earlier ones stay.
     fn store_lane_checkpoints(&self) -> Outcome<'_, ()>;

@@ -2,8 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use raftmq_remoting::codes::response;
+
 use super::*;
 
+const LANE_HISTORY: [&str; 2] = [
+    "group create ledger",
+    "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true",
+];
 /// After these commands, "ledger" reads "Sales" and has no backlog.
 const SALES_HISTORY: [&str; 3] =
     ["topic create Sales --queues 1", "send Sales real", "receive Sales --group ledger"];
@@ -12,9 +18,9 @@ const SALES_HISTORY: [&str; 3] =
 fn with_isolated_lane() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
-    cluster.succeed(1, "group create ledger");
-    cluster
-        .succeed(1, "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true");
+    for command in LANE_HISTORY {
+        cluster.succeed(1, command);
+    }
     cluster
 }
 
@@ -228,8 +234,7 @@ fn with_foreign_lane(before_join: impl FnOnce(&mut Cluster)) -> Cluster {
     ] {
         cluster.succeed(1, command);
     }
-    let lane = "group create trial --lane-of ledger --lane-rule env>0 --attribute lane.isolated=true";
-    run_alone(&mut cluster, &["group create ledger", lane]);
+    run_alone(&mut cluster, &LANE_HISTORY);
     before_join(&mut cluster);
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
@@ -353,7 +358,8 @@ fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion_
 fn topic_does_not_bring_a_lane_that_may_have_been_deleted() {
     let mut cluster = with_outdated_lane();
     wait_until("the topic", || cluster.run(1, "topic create Stock --queues 1 --broker broker-x").0 == 0);
-    assert_eq!(cluster.run(4, "group change trial --max-retries 3 --broker broker-x").0, 3);
+    // Only a lane accepts this change.
+    assert_eq!(cluster.run(4, "group change trial --lane-rule env>0 --broker broker-x").0, 6);
     cluster.start(&[5]);
     wait_until("the end of the isolation", || reaches_ledger(&cluster, 4, "env=1"));
 }
@@ -373,12 +379,84 @@ fn topic_does_not_bring_a_lane_whose_name_an_application_of_the_cluster_has() {
 }
 
 #[test]
+fn topic_of_an_application_does_not_go_where_its_name_is_a_lane() {
+    let cluster = with_foreign_lane(|_| {});
+    let (status, text) = cluster.run(1, "topic create Stock");
+    assert!(status == 6 && text.contains("is a lane on broker-x"), "{text}");
+    assert_eq!(cluster.json(1, "topic show Stock")["brokers"], json!(["broker-b"]));
+}
+
+#[test]
+fn deletion_of_an_ordinary_consumer_group_leaves_a_running_lane_with_its_name() {
+    let mut cluster = with_taken_lane_name();
+    let (status, text) = cluster.run(4, "group delete trial --yes");
+    assert!(status == 2 && text.contains("end it first"), "{text}");
+    assert!(cluster.succeed(1, "receive Sales --group trial --limit 1").contains("backlog"));
+    // Now the broker group with the lane cannot object, and gets the deletion late.
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    wait_until("the deletion", || cluster.run(4, "group delete trial --yes").0 != 5);
+    cluster.start(&FOUNDERS);
+    wait_until("the refusal", || {
+        let log = |node| fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap();
+        FOUNDERS.into_iter().any(|node| log(node).contains("refuses a change of the cluster"))
+    });
+    wait_until("the lane", || cluster.run(1, "group change trial --lane-rule env>0").0 == 0);
+    cluster.succeed(1, "topic create Sales --queues 1");
+    check_lane_in_sales(&cluster);
+}
+
+#[test]
+fn consumers_of_an_isolated_lane_wait_while_it_is_put_off() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    cluster.start(&[5]);
+    cluster.succeed(1, "cluster add-broker broker-b --replicas 1 --yes");
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-a");
+    run_alone(&mut cluster, &LANE_HISTORY);
+    cluster.kill(5);
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the offer", || FOUNDERS.into_iter().any(|node| has_refused_lane(&cluster, node)));
+    for command in ["send Sales fake --property env=1", "send Sales real"] {
+        cluster.succeed(1, command);
+    }
+    let fields = json!({ "consumerGroup": "trial", "topic": "Sales", "queueId": "0", "queueOffset": "0", "maxMsgNums": "32", "sysFlag": "4", "commitOffset": "0", "suspendTimeoutMillis": "0", "subscription": "*", "subVersion": "0" });
+    let mut stream = TcpStream::connect(cluster.client_address(1, 10_911)).unwrap();
+    assert!(cluster.succeed(1, "receive Sales --group ledger").contains("real"));
+    let answer =
+        call_over(&mut stream, &encode_request(request::PULL_MESSAGE, &fields, b""), TIMEOUT).unwrap();
+    assert_eq!(answer.code, response::PULL_NOT_FOUND);
+    cluster.start(&[5]);
+    let received = cluster.succeed(1, "receive Sales --group trial");
+    assert!(received.contains("fake") && !received.contains("real"), "{received}");
+}
+
+#[test]
+fn lane_stays_on_all_broker_groups_if_one_cannot_delete_it_yet() {
+    let mut cluster = with_isolated_lane();
+    cluster.start(&[5]);
+    for command in [
+        "cluster add-broker broker-b --replicas 1 --yes",
+        "topic create Sales --queues 1 --broker broker-b",
+        "send Sales first",
+        "receive Sales --group ledger",
+        "send Sales backlog",
+        "group change trial --end-lane --yes",
+    ] {
+        cluster.succeed(1, command);
+    }
+    // By then, broker-a has nothing against the deletion.
+    wait_until("the refusal", || cluster.run(1, "group delete trial --yes").1.contains("broker-b: cannot"));
+    assert_eq!(cluster.json(1, "group show trial")["brokers"], json!(["broker-a", "broker-b"]));
+}
+
+#[test]
 fn isolation_without_a_lane_is_reported_and_can_be_deleted_only_after_its_giver_is_given_up() {
     let mut cluster = with_outdated_lane();
     let is_reported = |cluster: &Cluster| cluster.run(4, "status").1.contains("group delete trial");
     wait_until("the finding", || is_reported(&cluster));
     cluster.kill(1);
-    wait_until("the refusal", || cluster.run(4, "group delete trial --yes").0 == 3);
+    wait_until("the deletion", || cluster.run(4, "group delete trial --broker broker-x --yes").0 != 5);
     assert!(!reaches_ledger(&cluster, 4, "env=1"));
     cluster.succeed(4, "cluster retire-broker broker-a --force --yes");
     assert!(is_reported(&cluster) && !reaches_ledger(&cluster, 4, "env=1"));

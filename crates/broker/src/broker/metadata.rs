@@ -62,6 +62,29 @@ impl<C: Connection> Broker<C> {
         Ok(())
     }
 
+    /// Checks that a lane could be deleted now. Any other consumer group passes.
+    ///
+    /// # Errors
+    /// The deletion would be refused, or this member does not lead.
+    pub async fn check_lane_deletion(&self, name: &str) -> Result<(), Error> {
+        Leadership::current(&self.replica)?;
+        match self.replica.state().groups.is_lane(name) {
+            true => Box::pin(check_deletion(&self.deploy_task_parts(), name)).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Removes what this broker group has stored in place of a lane that it has refused, and that was deleted at `deleted_ms`.
+    ///
+    /// # Errors
+    /// This member does not lead, or the log takes no change.
+    pub async fn forget_refused_lane(&self, name: &str, deleted_ms: i64) -> Result<(), Error> {
+        if self.replica.state().groups.is_awaited_lane(name) {
+            Box::pin(self.delete_group(GroupDeletion { name, with_offsets: true })).await?;
+        }
+        self.consumer_groups.end_refused_isolation(name, deleted_ms).await
+    }
+
     /// Deletes an ended lane that the rest of the cluster has deleted, without waiting for any consumers. Its base group gets its
     /// messages first. Does nothing to any other consumer group.
     ///

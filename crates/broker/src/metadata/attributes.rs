@@ -104,6 +104,7 @@ pub(super) const GROUP_ATTRIBUTES: &[Attribute] = &[
     Attribute::word(delivery_attributes::LANE_ENDED, &["true"]),
     Attribute::word(delivery_attributes::LANE_ISOLATED, &["true", "false"]),
     Attribute::number(delivery_attributes::RATE_LIMIT, 1, 1_000_000_000),
+    Attribute::word(delivery_attributes::LANE_AWAITED, &["true"]),
     Attribute::word(delivery_attributes::PAUSED, &["true", "false"]),
     Attribute::changeable(delivery_attributes::DRAINING, AllowedValues::Text),
 ];

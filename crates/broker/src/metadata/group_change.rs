@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::attributes::{AttributeChanges, GROUP_ATTRIBUTES};
 use crate::error::{Error, MetadataError};
 use crate::names::check_group_name;
-use crate::state::delivery_attributes::{DRAINING, LANE_BASE};
+use crate::state::delivery_attributes::{DRAINING, LANE_AWAITED, LANE_BASE};
 use crate::state::{GroupSubscription, PRIORITY_FACTOR, RetryPolicy, SubscriptionGroup};
 
 /// A consumer group remembers this many consumers that are being drained.
@@ -80,6 +80,9 @@ impl GroupChange {
         }
         attributes.retain(|name, _| !self.cleared.contains(&name.as_str()));
         attributes.extend(self.lane_of.clone().map(|base| (LANE_BASE.to_owned(), base)));
+        if attributes.contains_key(LANE_BASE) {
+            attributes.remove(LANE_AWAITED);
+        }
         self.change_draining(&mut attributes)?;
         let old = before.cloned().unwrap_or_else(|| SubscriptionGroup::new(&self.name));
         Ok(SubscriptionGroup {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::consumer_groups::ConsumerGroupRegistry;
 use super::entries::add_entry;
 use super::isolation::{inherit_isolation, put_isolation};
-use super::offered_lanes::is_of_refused_lane;
+use super::offered_lanes::{LaneCheck, is_of_refused_lane};
 use crate::error::{Error, LimitReached};
 use crate::leader::Leadership;
 use crate::state::{ConfigOverride, Isolation, Named, RequestMode, State, SubscriptionGroup, Topic};
@@ -47,9 +47,10 @@ impl Definition {
         settings.chain(groups).chain(modes).chain(isolations).collect()
     }
 
-    pub fn lane_name(&self) -> Option<&str> {
+    /// Returns the consumer group, if this is a lane or keeps the name of one.
+    pub fn lane(&self) -> Option<&SubscriptionGroup> {
         match self {
-            Self::Group(group) if group.lane().is_some() => Some(&group.name),
+            Self::Group(group) if group.lane().is_some() || group.is_awaited_lane() => Some(group),
             _ => None,
         }
     }
@@ -77,7 +78,7 @@ impl ConsumerGroupRegistry {
                 self.dynamic_config.change_settings(replica, &[(&setting.name, &setting.value)]).await
             }
             Definition::Group(ref group) if let Some(lane) = group.lane() => {
-                Box::pin(self.inherit_lane(group, lane, false)).await.map(drop)
+                Box::pin(self.inherit_lane(group, lane, LaneCheck::Passed)).await.map(drop)
             }
             Definition::Group(group) => self.inherit_group(group).await,
             Definition::Topic(topic) => self.topics.add_topic_if_missing(Purpose::Ordinary, topic).await,

@@ -43,7 +43,7 @@ pub use inheritance::{Definition, OWN_SETTINGS};
 pub(crate) use isolation::{isolation_after_deletion, put_isolation, remove_isolation};
 pub(crate) use lanes::LaneChecks;
 pub use lanes::check_lane_rule;
-pub use offered_lanes::OfferedLane;
+pub use offered_lanes::{LaneCheck, OfferedLane};
 pub use request_modes::RequestModeChange;
 pub(crate) use system_topics::SystemTopics;
 pub use topic_change::{PermissionChange, TopicChange};

@@ -13,7 +13,7 @@ use crate::error::{Error, LimitReached};
 use crate::leader::{Leadership, in_time};
 use crate::queue::reader::QueueReader;
 use crate::queue::retry_names::is_retry_queue;
-use crate::state::delivery_attributes::Lane;
+use crate::state::delivery_attributes::{LANE_AWAITED, Lane};
 use crate::state::{Isolation, State, SubscriptionGroup, Topic};
 
 /// A lane with all that a separately founded broker group needs for it.
@@ -23,6 +23,16 @@ pub struct OfferedLane {
     group: SubscriptionGroup,
     /// The lane's isolation, if it has had other rules before.
     partial: Option<Isolation>,
+}
+
+/// The result of asking the other broker groups about an offered lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LaneCheck {
+    Passed,
+    /// One of them is silent, or the giver may have missed the lane's deletion.
+    Undecided,
+    /// One of them uses the lane's name in another way.
+    NameTaken,
 }
 
 impl OfferedLane {
@@ -45,6 +55,11 @@ impl OfferedLane {
 
     pub fn is_in(&self, state: &State) -> bool {
         state.groups.base_of(self.name()) == self.base.name
+    }
+
+    /// Returns true if this broker group holds back the consumers of a lane until it can take that lane.
+    pub fn is_any_awaited(state: &State) -> bool {
+        state.isolations.all().iter().any(|isolation| state.groups.is_awaited_lane(&isolation.lane))
     }
 
     /// Returns the names of the lanes that have only ended isolations, as those that were deleted do.
@@ -78,15 +93,15 @@ impl ConsumerGroupRegistry {
             && offer.group.lane().is_none_or(|lane| !self.may_become_lane(offer.name(), lane))
     }
 
-    /// Adds a lane and its base group. Returns false if the lane is refused, which it always is if it is `in_doubt`.
+    /// Adds a lane and its base group. Returns false if the lane is refused, which it always is unless it has passed the `check`.
     ///
     /// # Errors
     /// A table is full, or this member is not the leader.
-    pub async fn take_lane(&self, offer: OfferedLane, in_doubt: bool) -> Result<bool, Error> {
+    pub async fn take_lane(&self, offer: OfferedLane, check: LaneCheck) -> Result<bool, Error> {
         let OfferedLane { base, group, partial } = offer;
         let Some(lane) = group.lane() else { return Ok(false) };
         self.inherit_group(base).await?;
-        let is_taken = self.inherit_lane(&group, lane, in_doubt).await?;
+        let is_taken = self.inherit_lane(&group, lane, check).await?;
         if let Some(isolation) = partial {
             inherit_isolation(&self.replica, isolation).await?;
         }
@@ -107,7 +122,7 @@ impl ConsumerGroupRegistry {
         &self,
         group: &SubscriptionGroup,
         lane: Lane<'_>,
-        in_doubt: bool,
+        check: LaneCheck,
     ) -> Result<bool, Error> {
         let replica = &self.replica;
         let groups = &replica.state().groups;
@@ -116,7 +131,7 @@ impl ConsumerGroupRegistry {
         if groups.base_of(name) == lane.base {
             return Ok(true);
         }
-        if !in_doubt && self.may_become_lane(name, lane) {
+        if check == LaneCheck::Passed && self.may_become_lane(name, lane) {
             if groups.has(name) {
                 tracing::info!(
                     group = name,
@@ -128,6 +143,7 @@ impl ConsumerGroupRegistry {
         }
         let leadership = Leadership::current(replica)?;
         write(&leadership, isolation_change(replica, &leadership, name, lane).await?).await?;
+        self.hold_or_release(name, lane, check).await?;
         if self.refused_lanes.lock().insert(name.clone()) {
             tracing::warn!(
                 event = "setting-differs",
@@ -141,11 +157,25 @@ impl ConsumerGroupRegistry {
         Ok(false)
     }
 
-    /// Ends the isolation of a lane that this broker group has never had, and that the cluster has deleted at `deleted_ms`.
-    ///
-    /// # Errors
-    /// This member is not the leader, or the change is not stored.
-    pub async fn forget_refused_lane(&self, name: &str, deleted_ms: i64) -> Result<(), Error> {
+    /// The consumers of an isolated lane would create an ordinary consumer group, and get the messages of production. So they have to
+    /// wait, unless the name turns out to belong to another application.
+    async fn hold_or_release(&self, name: &str, lane: Lane<'_>, check: LaneCheck) -> Result<(), Error> {
+        let holds = check == LaneCheck::Undecided && lane.is_isolated;
+        let mut group = match self.replica.state().groups.get(name) {
+            None if holds => SubscriptionGroup::new(name),
+            Some(known) if known.is_awaited_lane() && check != LaneCheck::Undecided => {
+                Arc::unwrap_or_clone(known)
+            }
+            _ => return Ok(()),
+        };
+        match holds {
+            true => group.attributes.insert(LANE_AWAITED.to_owned(), "true".to_owned()),
+            false => group.attributes.remove(LANE_AWAITED),
+        };
+        self.put_group(group).await
+    }
+
+    pub(crate) async fn end_refused_isolation(&self, name: &str, deleted_ms: i64) -> Result<(), Error> {
         let _turn = in_time(self.turn.lock()).await?;
         self.refused_lanes.lock().remove(name);
         if self.replica.state().groups.is_lane(name) {
@@ -186,6 +216,7 @@ impl ConsumerGroupRegistry {
                 && !audience.as_ref().is_some_and(|audience| audience.is_broadcasting())
                 && topics.into_iter().all(is_covered)
         };
-        !state.groups.is_lane(lane.base) && state.groups.get(name).is_none_or(could_be_lane)
+        !state.groups.is_lane(lane.base)
+            && state.groups.get(name).is_none_or(|known| known.is_awaited_lane() || could_be_lane(known))
     }
 }

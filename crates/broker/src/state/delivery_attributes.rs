@@ -15,6 +15,8 @@ pub const LANE_ENDED: &str = "lane.ended";
 pub const LANE_ISOLATED: &str = "lane.isolated";
 /// The attributes that only a lane can have, besides its base group.
 pub const LANE_SETTINGS: [&str; 4] = [LANE_RULE, LANE_IDLE_MS, LANE_ENDED, LANE_ISOLATED];
+/// Marks a consumer group that only keeps the name of a lane, which this broker group cannot take yet. It gets no messages.
+pub(crate) const LANE_AWAITED: &str = "lane.awaited";
 pub const RATE_LIMIT: &str = "consume.rate.limit";
 pub const PAUSED: &str = "consume.paused";
 /// The ids of the consumers that are being drained, separated by spaces.
@@ -22,7 +24,7 @@ pub(crate) const DRAINING: &str = "consume.draining";
 
 /// Returns true for the attributes of this module.
 pub(crate) fn is_delivery_attribute(name: &str) -> bool {
-    LANE_SETTINGS.contains(&name) || [LANE_BASE, RATE_LIMIT, PAUSED, DRAINING].contains(&name)
+    LANE_SETTINGS.contains(&name) || [LANE_BASE, LANE_AWAITED, RATE_LIMIT, PAUSED, DRAINING].contains(&name)
 }
 
 /// Returns whether attributes of the form `NAME=VALUE` isolate a lane, or `None` if they leave that as it is.
@@ -75,6 +77,10 @@ impl SubscriptionGroup {
         self.lane().is_some_and(|lane| lane.has_ended)
     }
 
+    pub fn is_awaited_lane(&self) -> bool {
+        self.attribute(LANE_AWAITED) == Some("true")
+    }
+
     /// Returns the number of messages a second that the consumer group may get.
     pub fn rate_limit(&self) -> Option<u64> {
         self.attribute(RATE_LIMIT)?.parse().ok().filter(|limit| *limit > 0)
@@ -93,6 +99,10 @@ impl SubscriptionGroup {
 impl Groups {
     pub fn is_lane(&self, name: &str) -> bool {
         self.get(name).is_some_and(|group| group.lane().is_some())
+    }
+
+    pub(crate) fn is_awaited_lane(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|group| group.is_awaited_lane())
     }
 
     /// Returns the base group of a lane, and the name itself for any other consumer group.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind};
-use raftmq_broker::metadata::{Definition, OfferedLane};
-use raftmq_broker::state::{RecordSet, Scope, SubjectKind};
+use raftmq_broker::metadata::{Definition, LaneCheck, OfferedLane};
+use raftmq_broker::state::{RecordSet, SubjectKind};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
@@ -17,6 +17,7 @@ use super::checks::is_deletion;
 use super::exchange::Peers;
 use crate::call::{Call, LaneOffer};
 use crate::member::Member;
+use crate::records::deleted_lane::DeletedLane;
 use crate::records::{View, roster, unavailable};
 
 /// An operator's change waits this long while another broker group gets the lanes. The next round goes on with the missing ones.
@@ -76,6 +77,7 @@ impl LaneOffers<'_> {
             let records =
                 member.records(|set| View::new(set, member.name()).of(&SubjectKind::Group.named(name)));
             records.last().is_some_and(|newest| is_deletion(newest))
+                && member.state().groups.get(name).is_some_and(|lane| lane.is_ended_lane())
         };
         let recorder = member.recorder();
         let earlier = self.refused_by(peer);
@@ -160,18 +162,20 @@ impl LaneOffers<'_> {
             let refused = BTreeSet::from_iter(roster::offers_to(set, own).flatten());
             let is_deleted = |name: &str| {
                 let newest = set.of_subject(&SubjectKind::Group.named(name)).map(|(_, record)| record).max();
-                newest.is_some_and(|newest| is_deletion(newest) && matches!(newest.scope, Scope::Among(_)))
+                newest.is_some_and(|newest| is_deletion(newest) && DeletedLane::precedes(newest, set))
             };
             definitions.retain(|definition| {
-                definition.lane_name().is_none_or(|name| !refused.contains(name) && !is_deleted(name))
+                definition.lane().is_none_or(|lane| {
+                    !lane.is_awaited_lane() && !refused.contains(&lane.name) && !is_deleted(&lane.name)
+                })
             });
             let without_records = roster::without_records(set, u64::MAX);
             let has_yet_to_offer = |peer: &&str| {
                 !without_records.contains(*peer) && roster::refused_lanes(set, peer, own).is_none()
             };
-            let mut lanes = definitions.iter().filter_map(Definition::lane_name);
+            let mut lanes = definitions.iter().filter_map(Definition::lane);
             match separate.into_iter().find(has_yet_to_offer) {
-                Some(peer) if lanes.any(|name| !member.state().groups.is_lane(name)) => {
+                Some(peer) if lanes.any(|lane| !member.state().groups.is_lane(&lane.name)) => {
                     Err(ProblemKind::Unavailable.with(format!(
                         "{own} is still waiting for the lanes of {peer}: try again when {peer} has a leader"
                     )))
@@ -191,10 +195,18 @@ impl LaneOffers<'_> {
                 }
             }
             LaneOffer::Present { lanes, may_be_outdated } => {
-                let conflicts = self.conflicts_elsewhere(&lanes).await;
+                let answers = self.conflicts_elsewhere(&lanes).await;
+                let is_undecided = may_be_outdated || answers.contains(&None);
                 for lane in lanes {
                     let name = lane.name().to_owned();
-                    if !self.member.take_lane(lane, may_be_outdated || conflicts.contains(&name)).await? {
+                    let check = if answers.iter().flatten().any(|conflicts| conflicts.contains(&name)) {
+                        LaneCheck::NameTaken
+                    } else if is_undecided {
+                        LaneCheck::Undecided
+                    } else {
+                        LaneCheck::Passed
+                    };
+                    if !self.member.take_lane(lane, check).await? {
                         refused.push(name);
                     }
                 }
@@ -203,21 +215,19 @@ impl LaneOffers<'_> {
         Ok(refused)
     }
 
-    /// Returns the lanes that another broker group of this cluster cannot take. An application that uses such a name there can get
-    /// queues here at any time, and would then see only the lane's share of them. A silent broker group may use any name.
-    async fn conflicts_elsewhere(&self, lanes: &[OfferedLane]) -> BTreeSet<String> {
+    /// Returns the lanes that each other broker group of this cluster cannot take, or `None` for a silent one. An application that uses
+    /// such a name there can get queues here at any time, and would then see only the lane's share of them.
+    async fn conflicts_elsewhere(&self, lanes: &[OfferedLane]) -> Vec<Option<Vec<String>>> {
         let Self { peers, member, .. } = self;
         let missing = Vec::from_iter(lanes.iter().filter(|lane| !lane.is_in(member.state())).cloned());
         if missing.is_empty() {
-            return BTreeSet::new();
+            return Vec::new();
         }
-        let all = Vec::from_iter(missing.iter().map(|lane| lane.name().to_owned()));
         let call = Call::LaneConflicts(missing);
         let others = peers.cluster_groups.all().filter(|name| *name != member.name());
         let queries = others.map(|name| {
             timeout(CONFLICTS_PATIENCE, Box::pin(peers.brokers.call(&peers.directory, name, &call)))
         });
-        let answers = join_all(Vec::from_iter(queries)).await.into_iter();
-        answers.flat_map(|answer| answer.ok().and_then(Result::ok).unwrap_or_else(|| all.clone())).collect()
+        join_all(Vec::from_iter(queries)).await.into_iter().map(|answer| answer.ok()?.ok()).collect()
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raftmq_api::{Problem, ProblemKind, Request};
-use raftmq_broker::metadata::Definition;
+use raftmq_broker::metadata::{Definition, OfferedLane};
 use raftmq_broker::state::{Record, RecordCommand, RecordSet, Scope, Subject, SubjectKind};
 use serde_json::Value;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
@@ -21,6 +21,7 @@ use super::checks::{is_temporary, is_valid};
 use super::exchange::Peers;
 use super::forgotten::missed_records;
 use super::lane_offers::{LaneOffers, OfferedVersions};
+use super::lone_group::LoneGroup;
 use super::seeding::seed;
 use crate::brokers::Brokers;
 use crate::call::{Call, Cursor, LaneOffer, RecordQuery, Recorded};
@@ -91,7 +92,9 @@ impl Reconciler<'_> {
         if !member.recorder().is_enabled() {
             return self.finish_upgrade_if_restored().await;
         }
-        self.note_name_servers().await?;
+        if !member.replica().has_seen_other_brokers() {
+            Box::pin(LoneGroup { brokers, member }.note_name_servers()).await?;
+        }
         let is_alone = !member.knows_others()
             && !ClusterGroups::of(&brokers.node).has_others
             && (member.restored_ms().is_none() || member.is_copy());
@@ -113,6 +116,7 @@ impl Reconciler<'_> {
         self.note_merges(&peers).await?;
         if applied.is_ok() {
             self.give_lanes_to_separate_groups(&peers, began, searches).await;
+            self.ask_for_awaited_lanes(&peers, began).await;
         }
         if peers.cluster_groups.first_group == member.name() && level9::end_journal(brokers, member).await? {
             member.set_behind(self.behind(&peers.cluster_groups, version));
@@ -314,6 +318,15 @@ impl Reconciler<'_> {
         }
     }
 
+    /// Consumers are waiting for these lanes, so they are asked for as soon as the own cluster can check their names.
+    async fn ask_for_awaited_lanes(&self, peers: &Peers<'_>, round_began: Instant) {
+        if OfferedLane::is_any_awaited(self.member.state())
+            && peers.cluster_groups.all().all(|name| self.has_heard(name, round_began))
+        {
+            let _ = timeout(MERGE_PATIENCE, Box::pin(self.lane_offers(peers).ask_for_refused())).await;
+        }
+    }
+
     /// Tells the broker groups that have refused a lane of its change, before the operator gets the answer. A slow one
     /// hears of it in a later round.
     async fn offer_changed_lane(&self, turn: &MutexGuard<'_, Applier>, changed: Option<Subject>) {
@@ -337,7 +350,7 @@ impl Reconciler<'_> {
     /// Removes the lanes that must not come here with another broker group's topics, messages or consumer groups.
     pub(crate) async fn screen_lanes(&self, definitions: &mut Vec<Definition>) -> Result<(), Problem> {
         let groups = &self.member.state().groups;
-        if definitions.iter().filter_map(Definition::lane_name).all(|name| groups.is_lane(name)) {
+        if definitions.iter().filter_map(Definition::lane).all(|lane| groups.is_lane(&lane.name)) {
             return Ok(());
         }
         self.lane_offers(&Peers::find(self.brokers).await).screen(definitions)

@@ -8,6 +8,7 @@
 //! | `checks` | tells late records, deletions and passing failures from the others |
 //! | `retention` | recognizes the values that would let stored messages expire |
 //! | `leader` | a leader's rounds, its return, and its part in an operator's change |
+//! | `lone_group` | looks for a cluster while a broker group knows no other |
 //! | `seeding` | gives a new broker group the definitions from before its time |
 //! | `lane_offers` | exchanges lanes with the broker groups that were founded separately |
 //! | `forgotten` | extends a restored first broker group's changes to the broker groups that its backup lacks |
@@ -23,6 +24,7 @@ mod forgotten;
 mod idle_lanes;
 mod lane_offers;
 mod leader;
+mod lone_group;
 mod namesakes;
 mod retention;
 mod seeding;

@@ -15,6 +15,7 @@ pub(crate) const CREATION: &str = "creation";
 pub(crate) const FURTHER_CREATION: &str = "further creation";
 /// The rule that a lane had when it was isolated. Unlike the record of the rule itself, it is not replaced by a later rule.
 pub(super) const ISOLATED_RULE: &str = "isolated rule";
+pub(super) const END_LANE: &str = "end_lane";
 const MODE_PREFIX: &str = "mode/";
 pub(crate) const DRAIN_PREFIX: &str = "drain/";
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";

@@ -4,12 +4,12 @@
 //! subject of its own, so a broker group that has missed any number of them learns what became of the very lane that it has.
 
 use raftmq_api::{DeleteGroup, Request};
-use raftmq_broker::state::delivery_attributes::LANE_ISOLATED;
+use raftmq_broker::state::delivery_attributes::{LANE_ENDED, LANE_ISOLATED};
 use raftmq_broker::state::{Record, RecordSet, Scope, State, Subject, SubjectKind};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::definitions::{ATTRIBUTE_PREFIX, ISOLATED_RULE, value_of};
+use super::definitions::{ATTRIBUTE_PREFIX, CREATION, END_LANE, ISOLATED_RULE, value_of};
 
 const FIELD: &str = "deleted lane";
 
@@ -22,23 +22,28 @@ pub(crate) struct DeletedLane {
 }
 
 impl DeletedLane {
-    /// Returns `None` unless the request deletes a lane that this broker group has, or whose isolation is on record.
+    /// Returns `None` unless the request deletes a lane that this broker group has, or whose end is on record.
     pub(crate) fn of_request(request: &Request, state: &State) -> Option<Self> {
         let Request::DeleteGroup(DeleteGroup { group: name, .. }) = request else { return None };
-        let Some(group) = state.groups.get(name) else { return Self::of_isolation_record(name, state) };
+        let Some(group) = state.groups.get(name) else { return Self::of_records(name, state) };
         let is_isolated = group.attributes.get(LANE_ISOLATED).map(|value| value == "true");
         Some(Self { name: name.clone(), rule: group.lane()?.rule.to_owned(), is_isolated })
     }
 
     /// An operator may have deleted the lane on this broker group alone.
-    fn of_isolation_record(name: &str, state: &State) -> Option<Self> {
+    fn of_records(name: &str, state: &State) -> Option<Self> {
         let subject = SubjectKind::Group.named(name);
-        let newest = |field: &str| {
-            state.records.read(|stored| stored.set.of_field(&subject, field).max().map(value_of))
-        };
-        let is_isolated = newest(&format!("{ATTRIBUTE_PREFIX}{LANE_ISOLATED}"))? == "true";
-        let rule = newest(ISOLATED_RULE)?.as_str()?.to_owned();
-        Some(Self { name: name.to_owned(), rule, is_isolated: Some(is_isolated) })
+        let newest =
+            |field: &str| state.records.read(|stored| stored.set.of_field(&subject, field).max().cloned());
+        let attribute = |name: &str| newest(&format!("{ATTRIBUTE_PREFIX}{name}"));
+        let end = newest(END_LANE).max(attribute(LANE_ENDED))?;
+        if newest(CREATION).is_some_and(|creation| creation > end) {
+            return None;
+        }
+        let rule = newest(ISOLATED_RULE).and_then(|record| Some(value_of(&record).as_str()?.to_owned()));
+        let is_isolated =
+            attribute(LANE_ISOLATED).filter(|_| rule.is_some()).map(|record| value_of(&record) == "true");
+        Some(Self { name: name.to_owned(), rule: rule.unwrap_or_default(), is_isolated })
     }
 
     pub(crate) fn of_record(record: &Record) -> Option<Self> {

@@ -37,6 +37,7 @@ answer-lane-idle-time-invalid = the time after which an idle lane ends must be a
 answer-lane-lifting-needs-all = cannot lift the isolation of { $group }, because { $broker } does not answer: try again when all broker groups are running, or name a single one with --broker
 answer-lane-name-ended = the ended lane { $group } still exists on { $broker }: delete it first, or choose a new name
 answer-lane-name-needs-all = cannot isolate the lane { $group }, because { $broker } does not answer, and may still have a deleted lane with that name: try again when all broker groups are running
+answer-reader-is-lane = { $group } reads this topic as an ordinary consumer group, but is a lane on { $broker }, where it would miss messages: move that application to another consumer group first, or select another broker group with --broker
 answer-lane-name-taken = the consumer group { $group } exists already, so it cannot become a lane: choose a new name, and create the lane before you start its consumers
 answer-lane-not-paused = Its lane { $lane } goes on until you pause that too.
 answer-lane-partly-isolated = cannot end the lane { $group }, because it is not isolated on { $broker }, where its base group would get its messages: first set the attribute lane.isolated again, to true or false

@@ -37,6 +37,7 @@ answer-lane-idle-time-invalid = 泳道的空闲时长至少为 1s，0 表示永�
 answer-lane-lifting-needs-all = 无法解除 { $group } 的隔离：{ $broker } 没有响应。请在所有 Broker 组都运行时重试，或用 --broker 指定其中一个
 answer-lane-name-ended = 已结束的泳道 { $group } 仍存在于 { $broker }：请先删除它，或换一个名称
 answer-lane-name-needs-all = 无法隔离泳道 { $group }：{ $broker } 没有响应，其上可能还留有同名的已删除泳道。请在所有 Broker 组都运行时重试
+answer-reader-is-lane = { $group } 以普通消费者组的身份读取此主题，但它在 { $broker } 上是泳道，在那里会漏收消息：请先让该应用改用其他消费者组，或用 --broker 选择其他 Broker 组
 answer-lane-name-taken = 消费者组 { $group } 已存在：泳道需要新的名称，并且要在其消费者启动前创建
 answer-lane-not-paused = 其泳道 { $lane } 会继续消费，除非也将其暂停。
 answer-lane-partly-isolated = 无法结束泳道 { $group }：它在 { $broker } 上未隔离，基准组会在那里收到其消息。请先重新将属性 lane.isolated 设为 true 或 false

@@ -321,6 +321,10 @@ impl Admin {
                 Box::pin(lanes::check_drain(&fan_out, change)).await?;
                 json!(operation.change().await?)
             }
+            Request::DeleteGroup(old) => {
+                Box::pin(lanes::check_lane_deletion(&fan_out, old)).await?;
+                json!(operation.change().await?)
+            }
             Request::CopyUsers(copy) => {
                 fan_out.directory.select(Some(&copy.from))?;
                 Box::pin(users::check_copy(&fan_out, copy)).await?;
@@ -417,6 +421,7 @@ impl Execution<'_> {
         let Some(spread) = spread::with_existing_settings(self.fan_out, creation).await else {
             return self.change().await;
         };
+        Box::pin(lanes::check_readers(self.fan_out, creation)).await?;
         let mut done = Execution { request: &spread.into(), ..*self }.change().await?;
         if let Err(problem) =
             Box::pin(spread::add_readers(self.fan_out, &creation.topic, &done.brokers)).await

@@ -63,7 +63,8 @@ impl DeliveryControl {
             group.draining().next().is_some()
                 && client_id().is_none_or(|own| group.draining().any(|id| id == own.as_ref()))
         };
-        !group.attributes.is_empty() && (group.is_paused() || group.is_ended_lane() || is_draining())
+        !group.attributes.is_empty()
+            && (group.is_paused() || group.is_ended_lane() || group.is_awaited_lane() || is_draining())
     }
 
     /// Returns how many of the `found` messages of a queue the rate limit allows now.

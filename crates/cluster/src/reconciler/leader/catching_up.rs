@@ -11,14 +11,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Reconciler;
 use crate::reconciler::checks::is_deletion;
 use crate::reconciler::exchange::Peers;
-use crate::records::{roster, unavailable};
+use crate::reconciler::lone_group::LoneGroup;
+use crate::records::roster;
 
 /// The clients of a returning broker group wait this long for the records of the others, which may be down.
 const RETURN_PATIENCE: Duration = Duration::from_millis(1500);
 /// They wait this long for the first offer of lanes from a separately founded broker group.
 const FIRST_OFFER_PATIENCE: Duration = Duration::from_secs(10);
-/// Broker groups that start together have registered at their name servers after this time.
-const REGISTRATION_TIME: Duration = Duration::from_secs(3);
 
 impl Reconciler<'_> {
     /// Fetches what a broker group has missed before it returned at `returned_at`. Returns true once its consumer groups and
@@ -27,8 +26,9 @@ impl Reconciler<'_> {
         let Self { brokers, member, memory } = self;
         let recorder = member.recorder();
         if !member.replica().has_seen_other_brokers() {
-            let is_early = Box::pin(self.expects_others()).await;
-            if !self.meets_others().await {
+            let lone = LoneGroup { brokers, member };
+            let is_early = Box::pin(lone.expects_others()).await;
+            if !Box::pin(lone.finds_others()).await {
                 return !is_early;
             }
         }
@@ -63,49 +63,6 @@ impl Reconciler<'_> {
         has_merged
             && (!is_behind || self.apply_pending().await.is_ok())
             && (!self.may_miss_deletions(returned_at) || member.store_lane_checkpoints().await.is_ok())
-    }
-
-    /// Returns the name servers at which this broker group has not yet been alone, or not since its restore.
-    fn new_name_servers(&self) -> BTreeSet<String> {
-        let since = self.member.restored_ms().map_or(0, i64::cast_unsigned);
-        let known = self.member.records(|set| roster::name_servers_since(set, self.member.name(), since));
-        self.brokers.node.name_servers().into_iter().filter(|address| !known.contains(address)).collect()
-    }
-
-    /// Returns true if this node has just started with a new name server, at which another cluster may be about to register.
-    async fn expects_others(&self) -> bool {
-        let new = self.new_name_servers();
-        self.brokers.started.elapsed() < REGISTRATION_TIME
-            && !new.is_empty()
-            && !self.member.foreign_name_servers().await.is_disjoint(&new)
-            && self.stores_records().await
-    }
-
-    /// Notes the name servers of a broker group that has found no other there, so that its later starts do not wait.
-    pub(super) async fn note_name_servers(&self) -> Result<(), Problem> {
-        let Self { brokers, member, .. } = self;
-        if member.replica().has_seen_other_brokers()
-            || self.new_name_servers().is_empty()
-            || Box::pin(self.expects_others()).await
-        {
-            return Ok(());
-        }
-        let recorder = member.recorder();
-        let version = recorder.next_version().max(member.restored_ms().map_or(0, i64::cast_unsigned));
-        let record = roster::alone_at(member.name(), version, &brokers.node.name_servers());
-        recorder.note(vec![record]).await.map_err(unavailable)
-    }
-
-    async fn stores_records(&self) -> bool {
-        self.member.replica().group().wait_for_first_feature_level().await;
-        self.member.recorder().is_enabled()
-    }
-
-    /// Returns true if the name servers list a broker with which this broker group could exchange records.
-    async fn meets_others(&self) -> bool {
-        let peers = Peers::listed_in(self.brokers, self.brokers.latest_directory().await);
-        let has_others = peers.listed().any(|name| name != self.member.name());
-        has_others && self.stores_records().await
     }
 
     /// Returns the broker groups that still have to offer their lanes.

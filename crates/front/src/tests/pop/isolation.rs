@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use raftmq_broker::consume::owed::PassReason;
 use raftmq_broker::consume::resets::OffsetTarget;
-use raftmq_broker::metadata::{Definition, GroupChange, OfferedLane};
+use raftmq_broker::metadata::{Definition, GroupChange, LaneCheck, OfferedLane};
 use raftmq_broker::queue::reader::QueueReader;
 use raftmq_broker::retain::deletion::{LaneName, MissedDeletion};
 use raftmq_broker::state::delivery_attributes::{LANE_BASE, LANE_ENDED, LANE_ISOLATED, LANE_RULE};
@@ -441,19 +441,22 @@ async fn new_broker_group_takes_a_lane_that_an_early_consumer_has_created_as_an_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn base_group_gets_no_message_of_a_lane_whose_name_is_taken_until_that_name_is_deleted() {
+async fn base_group_gets_no_message_of_a_lane_whose_name_is_taken_until_that_lane_is_deleted() {
     let (old, _, _stable) = start().await;
     let (new, mut producer) = start_with(&[]).await;
     let broker = &new.broker.context.broker;
     let groups = broker.consumer_groups();
     groups.change_group(&GroupChange { retry_max_times: Some(1), ..GroupChange::new("L") }).await.unwrap();
     for lane in OfferedLane::all_of(&old.state) {
-        assert!(!groups.take_lane(lane, false).await.unwrap());
+        assert!(!groups.take_lane(lane, LaneCheck::Passed).await.unwrap());
     }
     producer.store(&["test", "paid"]).await;
     assert!(!new.state.groups.is_lane("L"));
     assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["paid"]);
     delete(&new, "L").await.unwrap();
+    producer.store(&["test", "paid"]).await;
+    assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["paid"]);
+    broker.forget_refused_lane("L", broker.replica().group().clock().now_ms()).await.unwrap();
     send_test(&mut producer, "later", LATER_MS).await;
     assert_eq!(bodies(&producer.pop(pop_of(32)).await), ["later"]);
     old.stop().await;
@@ -469,7 +472,7 @@ async fn running_application_that_has_not_committed_yet_keeps_the_name_of_an_off
     let groups = new.broker.context.broker.consumer_groups();
     let lane = OfferedLane::all_of(&old.state).remove(0);
     assert!(groups.conflicts_with(&lane));
-    assert!(!groups.take_lane(lane, false).await.unwrap());
+    assert!(!groups.take_lane(lane, LaneCheck::Passed).await.unwrap());
     old.stop().await;
     new.stop().await;
 }

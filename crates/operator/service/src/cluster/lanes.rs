@@ -1,16 +1,22 @@
 //! Checks changes of lanes, a copy or deletion of offsets, and the id of a consumer to drain, against the whole cluster. Clients
 //! reach only the broker groups that they use, so no single one knows all consumers, or whether a name is taken or misspelled.
 
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
 use raftmq_api::text::quoted;
 use raftmq_api::tr;
 use raftmq_api::{
-    ChangeGroup, CopyOffsets, CreateGroup, DeleteOffsets, GetGroup, Group, Problem, ProblemKind,
+    ChangeGroup, CopyOffsets, CreateGroup, CreateTopic, DeleteGroup, DeleteOffsets, GetGroup, Group, Problem,
+    ProblemKind,
 };
+use raftmq_broker::metadata::Definition;
 use raftmq_broker::state::delivery_attributes::isolation_in;
 use raftmq_cluster::call::Call;
 use raftmq_cluster::fan_out::FanOut;
 use raftmq_cluster::{may_have_deleted_group, unlisted_group};
 
+use super::spread::shapes_of;
 use crate::attributes::base_of;
 use crate::permissions::Caller;
 
@@ -47,6 +53,44 @@ pub(super) async fn check_creation(fan_out: &FanOut<'_>, new: &CreateGroup) -> R
     {
         true => Ok(()),
         false => Err(ProblemKind::Exists.with(tr!("answer-lane-name-taken", group = quoted(&new.group)))),
+    }
+}
+
+/// Refuses to delete a lane unless each broker group that answers can do so. It would otherwise stay on some of them.
+pub(super) async fn check_lane_deletion(fan_out: &FanOut<'_>, old: &DeleteGroup) -> Result<(), Problem> {
+    let FanOut { brokers, directory, .. } = fan_out;
+    let names = directory.select(old.broker.as_deref())?;
+    if names.len() <= 1 {
+        return Ok(());
+    }
+    let check = Call::CheckLaneDeletion(old.group.clone());
+    let answers = join_all(names.iter().map(|name| brokers.call::<()>(directory, name, &check))).await;
+    answers
+        .into_iter()
+        .filter_map(Result::err)
+        .find(|problem| problem.kind == ProblemKind::Invalid)
+        .map_or(Ok(()), Err)
+}
+
+/// Refuses to take a topic to a broker group on which one of its readers is a lane, because that reader would miss messages there.
+pub(super) async fn check_readers(fan_out: &FanOut<'_>, new: &CreateTopic) -> Result<(), Problem> {
+    let FanOut { brokers, directory, .. } = fan_out;
+    // The creation itself reports the broker groups that cannot be reached.
+    let shapes = shapes_of(fan_out, &new.topic).await.unwrap_or_default();
+    let is_ordinary = |definition: &&Definition| definition.lane().is_none();
+    let definitions = shapes.values().flat_map(|shape| &shape.definitions).filter(is_ordinary);
+    let readers = BTreeSet::from_iter(definitions.filter_map(|definition| match definition {
+        Definition::Group(group) => Some(group.name.clone()),
+        _ => None,
+    }));
+    let mut targets = directory.select(new.broker.as_deref())?;
+    targets.retain(|name| !readers.is_empty() && !shapes.contains_key(*name));
+    let query = Call::LanesAmong(Vec::from_iter(readers));
+    let answers =
+        join_all(targets.iter().map(|name| brokers.call::<Vec<String>>(directory, name, &query))).await;
+    match targets.into_iter().zip(answers).find_map(|(broker, lanes)| Some((broker, lanes.ok()?.pop()?))) {
+        Some((broker, group)) => Err(ProblemKind::Refused.with(tr!("answer-reader-is-lane", group, broker))),
+        None => Ok(()),
     }
 }
 

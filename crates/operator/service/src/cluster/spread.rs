@@ -45,16 +45,24 @@ pub(super) async fn group_with_existing_settings(
     new
 }
 
+/// Returns a topic as each of its broker groups has it.
+pub(super) async fn shapes_of(
+    fan_out: &FanOut<'_>,
+    topic: &str,
+) -> Result<BTreeMap<String, TopicShape>, Problem> {
+    let parts =
+        fan_out.execute::<BTreeMap<String, TopicShape>>(None, Call::Shapes(vec![topic.to_owned()])).await?;
+    Ok(parts.into_iter().filter_map(|(broker, mut shapes)| Some((broker, shapes.remove(topic)?))).collect())
+}
+
 /// Lets the readers of a topic begin it on the broker groups that have just got it. Their lag would otherwise leave these out.
 pub(super) async fn add_readers(
     fan_out: &FanOut<'_>,
     topic: &str,
     brokers: &[String],
 ) -> Result<(), Problem> {
-    let parts =
-        fan_out.execute::<BTreeMap<String, TopicShape>>(None, Call::Shapes(vec![topic.to_owned()])).await?;
-    let shapes = parts.into_iter().filter_map(|(broker, mut shapes)| Some((broker, shapes.remove(topic)?)));
-    let Some(shape) = Shapes(shapes.collect()).merged().filter(|shape| !shape.readers.is_empty()) else {
+    let shapes = shapes_of(fan_out, topic).await?;
+    let Some(shape) = Shapes(shapes).merged().filter(|shape| !shape.readers.is_empty()) else {
         return Ok(());
     };
     for broker in brokers {

@@ -370,19 +370,16 @@ impl LocalMember {
     }
 
     pub(super) async fn delete_group(&self, name: &str) -> Result<(), Problem> {
-        match self.existing_group(name) {
-            Ok(_) => {
-                let deletion = GroupDeletion { name, with_offsets: true };
-                self.server.delete_group(deletion).await.map_err(problem_by_reason)
-            }
-            Err(_) if self.is_abandoned_lane(name) => self
-                .broker()
-                .consumer_groups()
-                .forget_refused_lane(name, self.now_ms())
-                .await
-                .map_err(problem_of),
-            Err(missing) => Err(missing),
+        // Like the deletion of any lane, this one spares an ordinary consumer group with its name.
+        if self.is_abandoned_lane(name) {
+            return self.broker().forget_refused_lane(name, self.now_ms()).await.map_err(problem_of);
         }
+        self.existing_group(name)?;
+        self.server.delete_group(GroupDeletion { name, with_offsets: true }).await.map_err(problem_by_reason)
+    }
+
+    pub(super) async fn check_lane_deletion(&self, name: &str) -> Result<(), Problem> {
+        self.broker().check_lane_deletion(name).await.map_err(problem_by_reason)
     }
 
     /// Returns true if this broker group has only the isolation of a lane, and no other is left to tell it of the lane's deletion.

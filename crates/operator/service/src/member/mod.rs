@@ -117,6 +117,9 @@ impl LocalMember {
                     Box::pin(self.ask(leader, query.to_command())).await.and_then(|answer| answer.result)
                 }
                 None if matches!(query, Call::Remains) => json_of(Box::pin(self.remains()).await),
+                None if let Call::CheckLaneDeletion(name) = &query => {
+                    json_of(Box::pin(self.check_lane_deletion(name)).await)
+                }
                 // Logins must not wait for slow queries either.
                 None if matches!(query, Call::Records(_)) => self.query(query),
                 None => self.on_thread(move |member| member.query(query)).await,
@@ -158,6 +161,10 @@ impl LocalMember {
             }
             Call::UsedLanes => return json_of(self.used_lanes()),
             Call::LaneConflicts(lanes) => return json_of(self.lane_conflicts(&lanes)),
+            Call::LanesAmong(mut names) => {
+                names.retain(|name| self.state().groups.is_lane(name));
+                return Ok(json!(names));
+            }
             Call::Followed => return json_of(self.followed_revision()),
             Call::UserChanges { after, needs_leader } => {
                 return json_of(self.user_changes_after(after, needs_leader));

@@ -9,7 +9,7 @@ use raftmq_api::{Problem, ProblemKind, Request, tr};
 use raftmq_broker::OtherReaders;
 use raftmq_broker::consume::deploy::Pace;
 use raftmq_broker::consume::owed::Retries;
-use raftmq_broker::metadata::{DrainBoard, OfferedLane, UnusedLanes};
+use raftmq_broker::metadata::{DrainBoard, LaneCheck, OfferedLane, UnusedLanes};
 use raftmq_broker::replica::Replica;
 use raftmq_broker::retain::deletion::MissedDeletion;
 use raftmq_broker::state::{Barrier, RoutePhase, Stage, Subject, perm};
@@ -162,14 +162,13 @@ impl MemberPort for LocalMember {
         Box::pin(async move { self.broker().vacate_lane(name, missed).await.map_err(problem_of) })
     }
 
-    fn take_lane(&self, lane: OfferedLane, in_doubt: bool) -> Outcome<'_, bool> {
+    fn take_lane(&self, lane: OfferedLane, check: LaneCheck) -> Outcome<'_, bool> {
         let groups = self.broker().consumer_groups();
-        Box::pin(async move { groups.take_lane(lane, in_doubt).await.map_err(problem_of) })
+        Box::pin(async move { groups.take_lane(lane, check).await.map_err(problem_of) })
     }
 
     fn forget_refused_lane<'a>(&'a self, name: &'a str, deleted_ms: i64) -> Outcome<'a, ()> {
-        let groups = self.broker().consumer_groups();
-        Box::pin(async move { groups.forget_refused_lane(name, deleted_ms).await.map_err(problem_of) })
+        Box::pin(async move { self.broker().forget_refused_lane(name, deleted_ms).await.map_err(problem_of) })
     }
 
     fn store_lane_checkpoints(&self) -> Outcome<'_, ()> {
