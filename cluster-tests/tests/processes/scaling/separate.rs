@@ -302,6 +302,18 @@ fn broker_group_that_joins_while_the_first_one_is_down_gets_the_isolations_from_
     check_test_message(&cluster);
 }
 
+/// Registers a consumer of "trial" at broker-a, for as long as the connection lasts.
+fn connect_tester(cluster: &Cluster, topic: &str) -> TcpStream {
+    let subscription = json!({ "topic": topic, "subString": "*", "expressionType": "TAG" });
+    let consumer =
+        json!({ "groupName": "trial", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription] });
+    let heartbeat = json!({ "clientID": "tester", "consumerDataSet": [consumer] }).to_string();
+    let mut connection = TcpStream::connect(cluster.client_address(1, 10_911)).unwrap();
+    connection.write_all(&encode_request(request::HEART_BEAT, &json!({}), heartbeat.as_bytes())).unwrap();
+    wait_until("the consumer", || cluster.run(1, "client list").1.contains("tester"));
+    connection
+}
+
 /// Returns a cluster whose first broker group is restored from before the deletion of its lane, of which only the stopped broker-b
 /// on node 5 knows. Then broker-x has joined, and has put the lane off.
 fn with_outdated_lane() -> Cluster {
@@ -339,19 +351,9 @@ fn isolation_from_a_restored_broker_group_ends_when_that_learns_of_the_deletion_
     let mut cluster = with_outdated_lane();
     send_first_test_message(&cluster);
     assert!(!reaches_ledger(&cluster, 4, "env=1"));
-    let subscription = json!({ "topic": "Stock", "subString": "*", "expressionType": "TAG" });
-    let consumer =
-        json!({ "groupName": "trial", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription] });
-    let heartbeat = json!({ "clientID": "tester", "consumerDataSet": [consumer] }).to_string();
-    let heartbeat = encode_request(request::HEART_BEAT, &json!({}), heartbeat.as_bytes());
-    let mut connection = TcpStream::connect(cluster.client_address(1, 10_911)).unwrap();
-    connection.write_all(&heartbeat).unwrap();
-    wait_until("the consumer", || cluster.run(1, "client list").1.contains("tester"));
+    let _consumer = connect_tester(&cluster, "Stock");
     cluster.start(&[5]);
-    wait_until("the end of the isolation", || {
-        connection.write_all(&heartbeat).unwrap();
-        reaches_ledger(&cluster, 4, "env=1")
-    });
+    wait_until("the end of the isolation", || reaches_ledger(&cluster, 4, "env=1"));
 }
 
 #[test]
@@ -392,21 +394,17 @@ fn deletion_of_an_ordinary_consumer_group_leaves_a_running_lane_with_its_name() 
     let (status, text) = cluster.run(4, "group delete trial --yes");
     assert!(status == 2 && text.contains("end it first"), "{text}");
     assert!(cluster.succeed(1, "receive Sales --group trial --limit 1").contains("backlog"));
-    // Now the broker group with the lane cannot object, and gets the deletion late.
+    // Now the broker group with the lane cannot object.
     FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
     wait_until("the deletion", || cluster.run(4, "group delete trial --yes").0 != 5);
     cluster.start(&FOUNDERS);
-    wait_until("the refusal", || {
-        let log = |node| fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap();
-        FOUNDERS.into_iter().any(|node| log(node).contains("refuses a change of the cluster"))
-    });
     wait_until("the lane", || cluster.run(1, "group change trial --lane-rule env>0").0 == 0);
     cluster.succeed(1, "topic create Sales --queues 1");
     check_lane_in_sales(&cluster);
 }
 
-#[test]
-fn consumers_of_an_isolated_lane_wait_while_it_is_put_off() {
+/// Returns a cluster that has put off the isolated lane of broker-x, because broker-b on node 5 is down.
+fn with_put_off_lane() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.start(&FOUNDERS);
     cluster.start(&[5]);
@@ -417,6 +415,12 @@ fn consumers_of_an_isolated_lane_wait_while_it_is_put_off() {
     let name_servers = cluster.name_servers();
     found_separately(&mut cluster, &name_servers);
     wait_until("the offer", || FOUNDERS.into_iter().any(|node| has_refused_lane(&cluster, node)));
+    cluster
+}
+
+#[test]
+fn consumers_of_an_isolated_lane_wait_while_it_is_put_off() {
+    let mut cluster = with_put_off_lane();
     for command in ["send Sales fake --property env=1", "send Sales real"] {
         cluster.succeed(1, command);
     }
@@ -429,6 +433,29 @@ fn consumers_of_an_isolated_lane_wait_while_it_is_put_off() {
     cluster.start(&[5]);
     let received = cluster.succeed(1, "receive Sales --group trial");
     assert!(received.contains("fake") && !received.contains("real"), "{received}");
+}
+
+#[test]
+fn lane_that_is_put_off_cannot_be_deleted_while_it_has_consumers() {
+    let cluster = with_put_off_lane();
+    let _consumer = connect_tester(&cluster, "Sales");
+    cluster.run(4, "group change trial --end-lane --yes");
+    wait_until("the refusal", || {
+        cluster.run(4, "group delete trial --yes").1.contains("still has consumers")
+    });
+}
+
+#[test]
+fn end_of_an_abandoned_isolation_spares_an_application_whose_broker_group_never_had_it() {
+    let mut cluster = with_foreign_lane(|cluster| cluster.kill(5));
+    cluster.kill(4);
+    cluster.start(&[5]);
+    wait_until("the retirement", || cluster.run(1, "cluster retire-broker broker-x --force --yes").0 == 0);
+    for command in ["send Stock backlog", "group delete trial --yes"] {
+        cluster.succeed(1, command);
+    }
+    let received = cluster.succeed(1, "receive Stock --group trial");
+    assert!(received.contains("backlog") && !received.contains("first"), "{received}");
 }
 
 #[test]

@@ -62,13 +62,14 @@ impl<C: Connection> Broker<C> {
         Ok(())
     }
 
-    /// Checks that a lane could be deleted now. Any other consumer group passes.
+    /// Checks that a lane, or the consumer group that keeps its name, could be deleted now. Any other consumer group passes.
     ///
     /// # Errors
     /// The deletion would be refused, or this member does not lead.
     pub async fn check_lane_deletion(&self, name: &str) -> Result<(), Error> {
         Leadership::current(&self.replica)?;
-        match self.replica.state().groups.is_lane(name) {
+        let groups = &self.replica.state().groups;
+        match groups.is_lane(name) || groups.is_awaited_lane(name) {
             true => Box::pin(check_deletion(&self.deploy_task_parts(), name)).await,
             false => Ok(()),
         }
@@ -80,7 +81,7 @@ impl<C: Connection> Broker<C> {
     /// This member does not lead, or the log takes no change.
     pub async fn forget_refused_lane(&self, name: &str, deleted_ms: i64) -> Result<(), Error> {
         if self.replica.state().groups.is_awaited_lane(name) {
-            Box::pin(self.delete_group(GroupDeletion { name, with_offsets: true })).await?;
+            Box::pin(self.deletions.delete_group(GroupDeletion { name, with_offsets: true }, None)).await?;
         }
         self.consumer_groups.end_refused_isolation(name, deleted_ms).await
     }

@@ -79,14 +79,19 @@ pub(super) fn is_of_refused_lane(state: &State, isolation: &Isolation) -> bool {
     isolation.end.is_none() && state.groups.base_of(&isolation.lane) != isolation.base
 }
 
-impl ConsumerGroupRegistry {
+impl State {
     /// Returns the lanes of which this broker group has only the isolation, each with its base group.
     pub fn isolations_without_lane(&self) -> Vec<(String, String)> {
-        let state = self.replica.state();
-        let refused = state.isolations.all().into_iter().filter(|known| is_of_refused_lane(state, known));
+        let refused = self.isolations.all().into_iter().filter(|known| is_of_refused_lane(self, known));
         refused.map(|known| (known.lane.clone(), known.base.clone())).collect()
     }
 
+    pub fn has_only_isolation_of(&self, lane: &str) -> bool {
+        self.isolations.present_named(lane).iter().any(|known| is_of_refused_lane(self, known))
+    }
+}
+
+impl ConsumerGroupRegistry {
     /// Returns true if this broker group uses the name of a lane or of its base group in another way.
     pub fn conflicts_with(&self, offer: &OfferedLane) -> bool {
         !offer.is_in(self.replica.state())

@@ -18,6 +18,14 @@ pub(crate) async fn check_deletion<C: Connection>(
     let state: &State = retries.replica.state();
     let lane_set = state.lanes.lane_set_of(name);
     let group = state.groups.get(name);
+    let gets_no_messages =
+        group.as_ref().is_some_and(|group| group.is_ended_lane() || group.is_awaited_lane());
+    if gets_no_messages && parts.clients.audience(name, None).is_some() {
+        return Err(Error::ChangeRejected(format!(
+            "the lane {name} still has consumers, which would create the deleted lane again as an \
+             ordinary consumer group: stop the consumers first"
+        )));
+    }
     let Some(lane) = group.as_ref().and_then(|group| group.lane()) else {
         return match lane_set.as_ref().and_then(|lane_set| lane_set.running_lanes().next()) {
             Some(lane) => Err(Error::ChangeRejected(format!(
@@ -40,12 +48,6 @@ pub(crate) async fn check_deletion<C: Connection>(
         };
         return Err(Error::ChangeRejected(format!(
             "cannot delete the consumer group, because {name} is a lane of {base}: end it first, {effect}"
-        )));
-    }
-    if parts.clients.audience(name, None).is_some() {
-        return Err(Error::ChangeRejected(format!(
-            "the lane {name} still has consumers, which would create the deleted lane again as an \
-             ordinary consumer group: stop the consumers first"
         )));
     }
     let lane_name = name.to_owned();

@@ -43,8 +43,7 @@ impl DeletedLanes {
         if record.field == CREATION {
             return make_way_for(member, record, lane).await;
         }
-        // Only its last state shows that a running lane has ended. Any other deletion may be that of an ordinary consumer group.
-        if last_state.is_none() && !(is_deletion(record) && lane.has_ended)
+        if last_state.is_none() && !is_deletion(record)
             || !lane.has_ended && is_overridden(member, &subject, record)
         {
             return Ok(true);

@@ -437,7 +437,11 @@ impl Reconciler<'_> {
         let entries: Vec<_> = new.map(|name| roster::entry(name, recorder.next_version())).collect();
         recorder.note(entries).await.map_err(|error| ProblemKind::Unavailable.with(error))?;
         let brokers_of = |peers: &Peers<'_>| &(&member.records(|set| peers.known(set)) | &listed) - &except;
-        let names = brokers_of(&peers);
+        let mut names = brokers_of(&peers);
+        // A broker group that gets a deletion late would take it for that of its lane.
+        if DeletedLane::is_running_elsewhere(&request, member.state()) {
+            names.retain(|name| !peers.is_separate(name));
+        }
         let values = Values::of_any(&request, recorder.now_ms(), &*brokers.node.settings);
         let changed = values.as_ref().map(|values| values.subject.clone());
         let (result, mut records) = match values {

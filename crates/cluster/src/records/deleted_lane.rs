@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::definitions::{ATTRIBUTE_PREFIX, CREATION, END_LANE, ISOLATED_RULE, value_of};
+use super::roster;
 
 const FIELD: &str = "deleted lane";
 
@@ -22,28 +23,43 @@ pub(crate) struct DeletedLane {
 }
 
 impl DeletedLane {
-    /// Returns `None` unless the request deletes a lane that this broker group has, or whose end is on record.
+    /// Returns `None` unless the request deletes a lane, as far as this broker group can tell.
     pub(crate) fn of_request(request: &Request, state: &State) -> Option<Self> {
         let Request::DeleteGroup(DeleteGroup { group: name, .. }) = request else { return None };
-        let Some(group) = state.groups.get(name) else { return Self::of_records(name, state) };
-        let is_isolated = group.attributes.get(LANE_ISOLATED).map(|value| value == "true");
-        Some(Self { name: name.clone(), rule: group.lane()?.rule.to_owned(), is_isolated })
+        let group = state.groups.get(name);
+        if let Some((group, lane)) = group.as_ref().and_then(|group| Some((group, group.lane()?))) {
+            let is_isolated = group.attributes.get(LANE_ISOLATED).map(|value| value == "true");
+            return Some(Self { name: name.clone(), rule: lane.rule.to_owned(), is_isolated });
+        }
+        state.records.read(|stored| {
+            let is_lane = match roster::has_giver(&stored.set, name) {
+                true => has_ended(name, &stored.set),
+                false => state.has_only_isolation_of(name),
+            };
+            // An operator may have deleted the lane on this broker group alone.
+            let of_records =
+                Self::of_isolation_record(name, &stored.set).filter(|_| is_lane || group.is_none());
+            of_records.or_else(|| {
+                is_lane.then(|| Self { name: name.clone(), rule: String::new(), is_isolated: None })
+            })
+        })
     }
 
-    /// An operator may have deleted the lane on this broker group alone.
-    fn of_records(name: &str, state: &State) -> Option<Self> {
+    /// Returns true if the request is a deletion, and its name is that of a running lane which a separately founded broker group has.
+    pub(crate) fn is_running_elsewhere(request: &Request, state: &State) -> bool {
+        let Request::DeleteGroup(DeleteGroup { group: name, .. }) = request else { return false };
+        !state.groups.is_lane(name)
+            && state
+                .records
+                .read(|stored| roster::has_giver(&stored.set, name) && !has_ended(name, &stored.set))
+    }
+
+    fn of_isolation_record(name: &str, set: &RecordSet) -> Option<Self> {
         let subject = SubjectKind::Group.named(name);
-        let newest =
-            |field: &str| state.records.read(|stored| stored.set.of_field(&subject, field).max().cloned());
-        let attribute = |name: &str| newest(&format!("{ATTRIBUTE_PREFIX}{name}"));
-        let end = newest(END_LANE).max(attribute(LANE_ENDED))?;
-        if newest(CREATION).is_some_and(|creation| creation > end) {
-            return None;
-        }
-        let rule = newest(ISOLATED_RULE).and_then(|record| Some(value_of(&record).as_str()?.to_owned()));
-        let is_isolated =
-            attribute(LANE_ISOLATED).filter(|_| rule.is_some()).map(|record| value_of(&record) == "true");
-        Some(Self { name: name.to_owned(), rule: rule.unwrap_or_default(), is_isolated })
+        let newest = |field: &str| set.of_field(&subject, field).max().map(value_of);
+        let is_isolated = newest(&format!("{ATTRIBUTE_PREFIX}{LANE_ISOLATED}"))? == "true";
+        let rule = newest(ISOLATED_RULE)?.as_str()?.to_owned();
+        Some(Self { name: name.to_owned(), rule, is_isolated: Some(is_isolated) })
     }
 
     pub(crate) fn of_record(record: &Record) -> Option<Self> {
@@ -65,6 +81,13 @@ impl DeletedLane {
             value: json!(self).to_string().into_bytes(),
         }
     }
+}
+
+/// Returns true if the end of the latest lane with a name is on record.
+fn has_ended(lane: &str, set: &RecordSet) -> bool {
+    let subject = SubjectKind::Group.named(lane);
+    let newest = |field: &str| set.of_field(&subject, field).map(|record| record.version).max();
+    newest(END_LANE).max(newest(&format!("{ATTRIBUTE_PREFIX}{LANE_ENDED}"))) > newest(CREATION)
 }
 
 /// No consumer group has a space in its name.

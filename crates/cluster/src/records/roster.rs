@@ -112,13 +112,11 @@ pub(crate) fn offers_to<'a>(
     names(set).into_iter().filter_map(move |broker| refused_lanes(set, &broker, peer))
 }
 
-/// Returns a first broker group that is in service, and keeps offering a lane that was refused.
-pub fn giver_of(set: &RecordSet, lane: &str) -> Option<String> {
-    names(set).into_iter().find(|broker| {
-        is_upgraded(set, broker)
-            && is_in_service(set, broker) != Some(false)
-            && !refusers_of(set, broker, lane).is_empty()
-    })
+/// Returns true if a lane was refused at the last offer of some broker group that is still in service.
+pub fn has_giver(set: &RecordSet, lane: &str) -> bool {
+    let mut offers = set.of_kind(SubjectKind::Broker).filter(|record| record.field.starts_with(LANES_PREFIX));
+    offers
+        .any(|offer| words_of(offer).contains(lane) && is_in_service(set, &offer.subject.name) != Some(false))
 }
 
 /// Returns the broker groups that have refused a lane of `broker`.

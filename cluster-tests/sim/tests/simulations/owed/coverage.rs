@@ -15,6 +15,7 @@ const REASONS: &[(&str, &str)] = &[
         "AddBroker RetireBroker Rebalance DecommissionNode CancelLayoutChange ResizeTopic SpreadTopic",
         "the simulator's runs of the kind `scaling` draw them",
     ),
+    ("lane.awaited", "only separately founded broker groups set it, which the process tests cover"),
     ("ForgetStopped", "the model has no broadcasting consumers"),
     ("CancelDelayed", "it proposes the recalls that producers make here"),
     ("ResendMessage", "it only sends a new message, as producers do here"),

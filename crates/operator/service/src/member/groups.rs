@@ -372,6 +372,7 @@ impl LocalMember {
     pub(super) async fn delete_group(&self, name: &str) -> Result<(), Problem> {
         // Like the deletion of any lane, this one spares an ordinary consumer group with its name.
         if self.is_abandoned_lane(name) {
+            self.check_lane_deletion(name).await?;
             return self.broker().forget_refused_lane(name, self.now_ms()).await.map_err(problem_of);
         }
         self.existing_group(name)?;
@@ -384,8 +385,8 @@ impl LocalMember {
 
     /// Returns true if this broker group has only the isolation of a lane, and no other is left to tell it of the lane's deletion.
     fn is_abandoned_lane(&self, name: &str) -> bool {
-        self.broker().consumer_groups().isolations_without_lane().iter().any(|(lane, _)| lane == name)
-            && self.server.recorder().read(|set| roster::giver_of(set, name)).is_none()
+        self.state().has_only_isolation_of(name)
+            && !self.server.recorder().read(|set| roster::has_giver(set, name))
     }
 
     pub(super) fn used_lanes(&self) -> Result<Vec<String>, Problem> {

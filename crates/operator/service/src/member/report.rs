@@ -55,9 +55,8 @@ impl LocalMember {
                     remedy: usage.remedy.into(),
                 })
             });
-        let groups = self.broker().consumer_groups();
         let mut refused_lanes =
-            self.leadership().map(|_| groups.isolations_without_lane()).unwrap_or_default();
+            self.leadership().map(|_| self.state().isolations_without_lane()).unwrap_or_default();
         refused_lanes.truncate(REPORTED_LANES_MAX);
         MemberReport {
             refused_lanes,
