@@ -403,6 +403,42 @@ fn deletion_of_an_ordinary_consumer_group_leaves_a_running_lane_with_its_name() 
     check_lane_in_sales(&cluster);
 }
 
+#[test]
+fn deletion_of_a_lane_at_a_node_of_the_other_side_spares_the_ordinary_consumer_group() {
+    let cluster = with_taken_lane_name();
+    cluster.run(1, "group change trial --end-lane --yes");
+    wait_until("the deletion", || cluster.run(4, "group delete trial --yes").0 == 0);
+    assert!(reaches_ledger(&cluster, 1, "env=1"));
+    let received = cluster.succeed(1, "receive Sales --group trial");
+    assert!(received.contains("backlog") && !received.contains("first"), "{received}");
+}
+
+#[test]
+fn late_deletion_of_an_ordinary_consumer_group_spares_a_lane_that_its_writer_has_never_heard_of() {
+    let mut cluster = Cluster::new();
+    cluster.start(&FOUNDERS);
+    let name_servers = cluster.name_servers();
+    found_separately(&mut cluster, &name_servers);
+    wait_until("the group", || cluster.run(1, "group create trial --broker broker-x").0 == 0);
+    cluster.succeed(1, "group create ledger");
+    cluster.kill(4);
+    wait_until("the lane", || {
+        cluster.run(1, LANE_HISTORY[1]);
+        cluster.run(1, "group show trial --json").1.contains("env>0")
+    });
+    FOUNDERS.into_iter().for_each(|node| cluster.kill(node));
+    found_separately(&mut cluster, &name_servers);
+    cluster.wait_until_ready(4);
+    wait_until("the deletion", || cluster.run(4, "group delete trial --yes").0 != 5);
+    cluster.start(&FOUNDERS);
+    wait_until("the refusal", || {
+        let log = |node| fs::read_to_string(cluster.folder.path(&format!("n{node}.log"))).unwrap();
+        FOUNDERS.into_iter().any(|node| log(node).contains("refuses a change of the cluster"))
+    });
+    cluster.succeed(1, "topic create Sales --queues 1 --broker broker-a");
+    check_lane_in_sales(&cluster);
+}
+
 /// Returns a cluster that has put off the isolated lane of broker-x, because broker-b on node 5 is down.
 fn with_put_off_lane() -> Cluster {
     let mut cluster = Cluster::new();

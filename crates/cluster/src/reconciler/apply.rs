@@ -12,10 +12,12 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::checks::{is_deletion, is_late, is_overridden, is_temporary, is_valid, overrides_of};
-use super::deleted_lanes::DeletedLanes;
+use super::deleted_lanes::{DeletedLanes, no_lane};
 use super::retention::{attribute_keeps_less, may_keep_less, sets_longer_retention};
 use crate::member::Member;
-use crate::records::definitions::{CREATION, DRAIN_PREFIX, FURTHER_CREATION, request_for, value_of};
+use crate::records::definitions::{
+    CREATION, DRAIN_PREFIX, FURTHER_CREATION, deleted_ms, request_for, value_of,
+};
 use crate::records::deleted_lane::DeletedLane;
 use crate::records::{Reach, View, is_of_users, unavailable};
 
@@ -243,7 +245,7 @@ async fn is_spared(member: &Member, record: &Record) -> Result<bool, Problem> {
     if !is_deletion(record) {
         return Ok(false);
     }
-    let deleted_ms = value_of(record).as_i64().unwrap_or(0);
+    let deleted_ms = deleted_ms(record);
     Ok(is_restored_since(member, deleted_ms)
         || is_overridden(member, &record.subject, record)
         || member.is_in_use(record.subject.clone(), deleted_ms).await?)
@@ -259,7 +261,7 @@ async fn apply(member: &Member, records: &[Arc<Record>]) -> Result<Value, Proble
         && !member.state().groups.is_lane(name)
         && member.records(|set| DeletedLane::precedes(first, set))
     {
-        return Err(ProblemKind::NotFound.with(format!("{} has no lane {name}", member.name())));
+        return Err(no_lane(member, name));
     }
     let result = make_change(member, records).await;
     let was_created_automatically = first.field == CREATION

@@ -6,15 +6,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftmq_api::{ChangeGroup, Problem};
+use raftmq_api::{ChangeGroup, Problem, ProblemKind};
 use raftmq_broker::retain::deletion::{LaneName, MissedDeletion};
 use raftmq_broker::state::delivery_attributes::{LANE_ISOLATED, Lane};
 use raftmq_broker::state::{Record, Subject, SubjectKind};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::checks::{is_deletion, is_late, is_overridden, is_temporary};
+use crate::call::Call;
 use crate::member::Member;
-use crate::records::definitions::{CREATION, FURTHER_CREATION};
+use crate::records::definitions::{CREATION, FURTHER_CREATION, is_of_ordinary_group};
 use crate::records::deleted_lane::DeletedLane;
 use crate::records::{Reach, View};
 
@@ -44,7 +46,7 @@ impl DeletedLanes {
             return make_way_for(member, record, lane).await;
         }
         if last_state.is_none() && !is_deletion(record)
-            || !lane.has_ended && is_overridden(member, &subject, record)
+            || !lane.has_ended && (is_of_ordinary_group(record) || is_overridden(member, &subject, record))
         {
             return Ok(true);
         }
@@ -87,6 +89,19 @@ impl DeletedLanes {
         }
         Ok(used_at.elapsed() >= REGISTRATION_TIME && vacate(member, name, deletion, LaneName::Free).await?)
     }
+}
+
+/// Makes the deletion of a lane on a writer that lacks it. An ordinary consumer group with its name stays, as on the other broker groups.
+pub(super) async fn delete_missing_lane(member: &Member, name: &str) -> Result<Value, Problem> {
+    if !member.state().has_only_isolation_of(name) {
+        return Err(no_lane(member, name));
+    }
+    member.execute(Call::CheckLaneDeletion(name.to_owned())).await.result?;
+    member.forget_refused_lane(name, member.recorder().now_ms()).await.map(|()| Value::Null)
+}
+
+pub(super) fn no_lane(member: &Member, name: &str) -> Problem {
+    ProblemKind::NotFound.with(format!("{} has no lane {name}", member.name()))
 }
 
 /// Removes an ended lane if its deletion precedes the creation of a consumer group with its name. Returns false if that has to wait.

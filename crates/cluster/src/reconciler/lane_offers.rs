@@ -77,6 +77,7 @@ impl LaneOffers<'_> {
             let records =
                 member.records(|set| View::new(set, member.name()).of(&SubjectKind::Group.named(name)));
             records.last().is_some_and(|newest| is_deletion(newest))
+                && member.state().groups.get(name).is_some_and(|lane| lane.is_ended_lane())
         };
         let recorder = member.recorder();
         let earlier = self.refused_by(peer);

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::apply::Applier;
 use super::checks::{is_temporary, is_valid};
+use super::deleted_lanes::delete_missing_lane;
 use super::exchange::Peers;
 use super::forgotten::missed_records;
 use super::lane_offers::{LaneOffers, OfferedVersions};
@@ -446,7 +447,8 @@ impl Reconciler<'_> {
         let changed = values.as_ref().map(|values| values.subject.clone());
         let (result, mut records) = match values {
             Some(values) => {
-                self.record_values(request, values.with_isolated_rule(member.state()), &names).await?
+                let values = values.with_isolated_rule(member.state()).with_ordinary_deletion(member.state());
+                self.record_values(request, values, &names).await?
             }
             None => self.record_users(request, &names).await,
         };
@@ -501,9 +503,12 @@ impl Reconciler<'_> {
         let lane = DeletedLane::of_request(&request, self.member.state());
         // The lane's last state has to be applied before its deletion.
         let mut records = values.records(version + u64::from(lane.is_some()), &scope);
-        records.extend(lane.map(|lane| lane.record(version, &scope)));
+        records.extend(lane.as_ref().map(|lane| lane.record(version, &scope)));
         recorder.write(RecordCommand::Propose(records.clone())).await.map_err(unavailable)?;
-        let result = self.member.act(request, Reach::Own).await;
+        let result = match lane.filter(|lane| !self.member.state().groups.is_lane(&lane.name)) {
+            Some(lane) => Box::pin(delete_missing_lane(self.member, &lane.name)).await,
+            None => self.member.act(request, Reach::Own).await,
+        };
         let unknown = |error| ProblemKind::OutcomeUnknown.with(error);
         match result.as_ref().err().map(|problem| problem.kind) {
             Some(ProblemKind::OutcomeUnknown) => return Ok((result, Vec::new())),

@@ -16,6 +16,8 @@ pub(crate) const FURTHER_CREATION: &str = "further creation";
 /// The rule that a lane had when it was isolated. Unlike the record of the rule itself, it is not replaced by a later rule.
 pub(super) const ISOLATED_RULE: &str = "isolated rule";
 pub(super) const END_LANE: &str = "end_lane";
+/// The deletion of an ordinary consumer group has its time under this key. Any other deletion has only the time as its value.
+const ORDINARY_DELETION: &str = "ordinary";
 const MODE_PREFIX: &str = "mode/";
 pub(crate) const DRAIN_PREFIX: &str = "drain/";
 pub(crate) const ATTRIBUTE_PREFIX: &str = "attribute/";
@@ -76,6 +78,19 @@ impl Values {
         self
     }
 
+    /// Marks the deletion of an ordinary consumer group, because another broker group may have a running lane with its name.
+    pub(crate) fn with_ordinary_deletion(mut self, state: &State) -> Self {
+        let Subject { kind, name } = &self.subject;
+        if let [(field, value)] = &mut self.fields[..]
+            && field.is_empty()
+            && *kind == SubjectKind::Group
+            && state.groups.get(name).is_some_and(|group| group.lane().is_none() && !group.is_awaited_lane())
+        {
+            *value = json!({ ORDINARY_DELETION: value });
+        }
+        self
+    }
+
     /// The name and the value are in RocketMQ's notation.
     pub(crate) fn of_setting(name: &str, value: &str) -> Self {
         Self { subject: SubjectKind::Setting.named(name), fields: vec![(String::new(), value.into())] }
@@ -111,6 +126,15 @@ fn fields_of((parameter, value): (String, Value)) -> Vec<(String, Value)> {
 
 pub(crate) fn value_of(record: &Record) -> Value {
     serde_json::from_slice(&record.value).unwrap_or_default()
+}
+
+pub(crate) fn deleted_ms(deletion: &Record) -> i64 {
+    let value = value_of(deletion);
+    value.get(ORDINARY_DELETION).unwrap_or(&value).as_i64().unwrap_or(0)
+}
+
+pub(crate) fn is_of_ordinary_group(deletion: &Record) -> bool {
+    value_of(deletion).get(ORDINARY_DELETION).is_some()
 }
 
 /// Returns the request that gives a topic or a consumer group the values of these records, which come from one change.
