@@ -383,6 +383,7 @@ fn topic_does_not_bring_a_lane_whose_name_an_application_of_the_cluster_has() {
 #[test]
 fn topic_of_an_application_does_not_go_where_its_name_is_a_lane() {
     let cluster = with_foreign_lane(|_| {});
+    wait_until("the listing", || cluster.run(1, "topic create Other --broker broker-x").0 == 0);
     let (status, text) = cluster.run(1, "topic create Stock");
     assert!(status == 6 && text.contains("is a lane on broker-x"), "{text}");
     assert_eq!(cluster.json(1, "topic show Stock")["brokers"], json!(["broker-b"]));
